@@ -120,7 +120,8 @@ func runRefunded(t *testing.T, limited bool, send func(*haFixture, prompb.TimeSe
 				f.limits.rate, f.limits.burst, f.limits.requestBytes = 1, 2, 4<<20
 				prepare(f)
 				send(f, haSeries("prod", "b", 1))
-				require.Equal(t, limited, f.send(currentSeries("__name__", "n")).Code == http.StatusServiceUnavailable)
+				response := f.send(currentSeries("__name__", "n")).Body.String()
+				require.Equal(t, limited, strings.Contains(response, "ingestion_rate"))
 			})
 		})
 	}

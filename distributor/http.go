@@ -65,7 +65,8 @@ func (d *Distributor) serve(w http.ResponseWriter, req *http.Request) {
 // request after status 429, unless retry_on_http_429 is set.
 func retryableByPrometheus(ctx context.Context, err error) error {
 	if client := clients.WriteOf(ctx); client != nil { // The new status does not reveal the cause.
-		client.Failures = append(client.Failures, clients.Failure{Reason: clients.ReasonRateLimited, Example: err.Error()})
+		failure := clients.Failure{Reason: clients.ReasonRateLimited, Example: err.Error()}
+		client.Failures = append(client.Failures, failure)
 	}
 	return &errkind.Error{Kind: errkind.Unavailable, RetryAfter: errkind.RetryAfter(err), Err: err}
 }

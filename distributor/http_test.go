@@ -48,7 +48,8 @@ func TestNegotiation(t *testing.T) {
 		{"application/x-protobuf", "gzip", 0},
 		{"application/x-protobuf", "zstd", 0},
 	} {
-		got, err := negotiate(http.Header{"Content-Type": {tc.contentType}, "Content-Encoding": {tc.encoding}})
+		got, err := negotiate(http.Header{"Content-Type": {tc.contentType}, "Content-Encoding": {tc.encoding}},
+			http.Header{})
 		require.Equal(t, tc.want, got, "%+v: %v", tc, err)
 		if tc.want == 0 {
 			require.Equal(t, errkind.UnsupportedMedia, errkind.Of(err))

@@ -220,7 +220,7 @@ func (inst *tsdbInstance) append(ctx context.Context, b *ingesterapi.Batch, r *i
 	if inst.broken != nil {
 		return unavailable(errReopening, time.Second)
 	}
-	if err := inst.applyLimits(len(b.Exemplars) > 0); err != nil {
+	if err := inst.applyLimits(); err != nil {
 		return errkind.Wrap(errkind.Unavailable, err)
 	}
 	if err := inst.admitBackfill(b); err != nil {

@@ -111,10 +111,10 @@ type Options struct {
 
 // RegisterFlags registers the ingester's flags with f, and sets the defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
-	c.WALSync, c.WALCompression = SyncInterval, compression.None
+	c.WALSync, c.WALCompression = SyncCommit, compression.None
 	f.StringVar((*string)(&c.WALSync), "ingester.wal-sync", string(c.WALSync),
-		`When to sync the WAL to disk: "interval" (once per second; a power failure loses up to one second) or `+
-			`"commit" (before each write is acknowledged). A process crash loses no data in either mode.`)
+		`When to sync the WAL to disk: "commit" (before each write is acknowledged) or "interval" (once per second; `+
+			`a power failure loses up to one second). A process crash loses no data in either mode.`)
 	f.StringVar(&c.WALCompression, "ingester.wal-compression", c.WALCompression,
 		"WAL compression: none, snappy or zstd. Compression reduces disk writes and uses about 30% more CPU "+
 			"per sample.")
@@ -188,7 +188,7 @@ func (c *Config) tsdbOptions(window time.Duration, exemplars int, blocksToDelete
 	o.StaleSeriesCompactionThreshold = 0
 	o.EnableSharding = true
 	o.EnableExemplarStorage = true
-	o.MaxExemplars = int64(exemplars)
+	o.MaxExemplars = int64(max(exemplars, 1)) // See exemplarBuffer.configured.
 	o.OutOfOrderTimeWindow = window.Milliseconds()
 	o.BlocksToDelete = blocksToDelete
 	o.SeriesLifecycleCallback = series
@@ -208,7 +208,7 @@ type Limits interface {
 
 	// Epoch returns a number that changes whenever any limit of the tenant changes.
 	Epoch(tenant string) uint64
-	// MaxExemplars returns the capacity of the tenant's exemplar storage.
+	// MaxExemplars returns the highest capacity of the tenant's exemplar storage.
 	MaxExemplars(tenant string) int
 	// OutOfOrderTimeWindow returns how much older than the tenant's newest sample an accepted sample
 	// may be.
@@ -217,16 +217,15 @@ type Limits interface {
 	StartTimestamps(tenant string) bool
 }
 
-// applyLimits reconfigures the TSDB if the tenant's limits have changed. It also allocates the
-// exemplar storage when the first exemplar arrives. During a head compaction, it does nothing, and
-// a later push applies the change. The caller must hold appendMu.
-func (inst *tsdbInstance) applyLimits(hasExemplars bool) error {
+// applyLimits reconfigures the TSDB if the tenant's limits have changed. During a head compaction, it
+// does nothing, and a later push applies the change. The caller must hold appendMu.
+func (inst *tsdbInstance) applyLimits() error {
 	limits := inst.tenant.ing.limits
 	epoch := limits.Epoch(inst.tenant.id)
-	needsExemplarStorage := hasExemplars && !inst.hasExemplarStorage && limits.MaxExemplars(inst.tenant.id) > 0
-	if epoch == inst.limitsEpoch && !needsExemplarStorage {
+	if epoch == inst.limitsEpoch {
 		return nil
 	}
+	inst.reserveExemplars(0)
 
 	// Reconfiguring must not overlap with a head compaction, because Prometheus replaces its
 	// out-of-order WAL without a lock.
@@ -237,17 +236,14 @@ func (inst *tsdbInstance) applyLimits(hasExemplars bool) error {
 		return nil
 	}
 
-	window, exemplars := limits.OutOfOrderTimeWindow(inst.tenant.id).Milliseconds(), 0
-	if inst.hasExemplarStorage || needsExemplarStorage {
-		exemplars = limits.MaxExemplars(inst.tenant.id)
-	}
+	window := limits.OutOfOrderTimeWindow(inst.tenant.id).Milliseconds()
 	if err := inst.db.ApplyConfig(&config.Config{StorageConfig: config.StorageConfig{
 		TSDBConfig:      &config.TSDBConfig{OutOfOrderTimeWindow: window},
-		ExemplarsConfig: &config.ExemplarsConfig{MaxExemplars: int64(exemplars)},
+		ExemplarsConfig: &config.ExemplarsConfig{MaxExemplars: inst.exemplars.configured},
 	}}); err != nil {
 		return fmt.Errorf("failed to apply limits of tenant %s: %w", inst.tenant.id, err)
 	}
 
-	inst.limitsEpoch, inst.hasExemplarStorage = epoch, exemplars > 0
+	inst.limitsEpoch = epoch
 	return inst.counters.FindWBL(window > 0)
 }

@@ -13,8 +13,9 @@ func TestConfigDefaultsAreValid(t *testing.T) {
 	f := flag.NewFlagSet("", flag.ContinueOnError)
 	c.RegisterFlags(f)
 	require.NoError(t, c.Validate())
-	require.NoError(t, f.Parse([]string{"-ingester.wal-sync", "commit"}))
 	require.Equal(t, SyncCommit, c.WALSync)
+	require.NoError(t, f.Parse([]string{"-ingester.wal-sync", "interval"}))
+	require.Equal(t, SyncInterval, c.WALSync)
 }
 
 func TestValidateNamesInvalidSetting(t *testing.T) {

@@ -30,7 +30,7 @@ func (p *pusher) storeExemplars() error {
 	if len(p.b.Exemplars) == 0 {
 		return nil
 	}
-	if !p.instance.hasExemplarStorage {
+	if p.instance.reserveExemplars(len(p.b.Exemplars)); p.instance.exemplars.capacity == 0 {
 		p.dropExemplars(dropDisabled, len(p.b.Exemplars))
 		return nil
 	}
@@ -67,6 +67,7 @@ func (p *pusher) storeExemplars() error {
 	dropped := int(p.instance.counters.DroppedExemplars() - before)
 	p.dropExemplars(dropOutOfOrder, dropped)
 	p.r.Exemplars += accepted - dropped
+	p.instance.exemplars.add(accepted - dropped)
 	return nil
 }
 

@@ -172,7 +172,6 @@ func TestExemplarsSurviveRestart(t *testing.T) {
 	f.push(new(batch).floats(named("x"), 1, t0))
 	f.restart()
 	inst := f.openInstance()
-	require.False(t, inst.hasExemplarStorage)
 	capacity, err := tsdbmetrics.Find(inst.counters.Registry, prometheus.NewGauge(prometheus.GaugeOpts{
 		Name: "prometheus_tsdb_exemplar_max_exemplars",
 		Help: "Total number of exemplars the exemplar storage can store, resizeable.",
@@ -182,10 +181,10 @@ func TestExemplarsSurviveRestart(t *testing.T) {
 	require.NoError(t, capacity.Write(&m))
 	require.Zero(t, m.GetGauge().GetValue(), "a tenant without exemplars must have no exemplar storage")
 	f.push(new(batch).exemplars(byLabels(named("x")), t0, t0+1, t0+2))
-	require.True(t, inst.hasExemplarStorage)
+	require.Equal(t, 3, inst.exemplars.capacity)
 	f.restart()
 	require.Equal(t, map[string][]int64{`{__name__="x"}`: {t0, t0 + 1, t0 + 2}}, f.readExemplars())
-	require.True(t, f.openInstance().hasExemplarStorage)
+	require.Equal(t, 3, f.openInstance().exemplars.capacity)
 
 	f.limits.change(func(l *testLimits) { l.exemplars = 2 })
 	f.restart()
@@ -231,4 +230,24 @@ func (f *fixture) openInstance() *tsdbInstance {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.instance
+}
+
+func TestExemplarBufferGrowsOnDemand(t *testing.T) {
+	f := newFixture(t)
+	f.limits.change(func(l *testLimits) { l.exemplars = 5000 })
+	t0 := ms(testStart)
+	f.push(new(batch).floats(named("x"), 1, t0))
+
+	var sent []int64
+	for round := range 110 {
+		for range round {
+			sent = append(sent, t0+int64(len(sent)))
+		}
+		f.push(new(batch).exemplars(byLabels(named("x")), sent[len(sent)-round:]...))
+		if round%40 == 0 {
+			f.restart()
+		}
+		require.LessOrEqual(t, f.openInstance().exemplars.capacity, 2*len(sent))
+		require.Equal(t, sent[max(0, len(sent)-5000):], f.readExemplars()[`{__name__="x"}`])
+	}
 }

@@ -161,17 +161,17 @@ type tsdbInstance struct {
 
 	// appendMu is held from AppenderV2 until Commit, and guards the fields below. With two
 	// concurrent appenders, Commit could drop samples that Append has accepted.
-	appendMu           sync.Mutex
-	broken             error // error of a failed write; the instance then accepts no more writes
-	push               pusher
-	writers            *writerWatch
-	origins            *origins.History
-	backfill           backfillRanges
-	histograms         histogramBuffers
-	counters           *tsdbmetrics.Metrics
-	limiter            *serieslimit.Limiter
-	limitsEpoch        uint64
-	hasExemplarStorage bool // true if the exemplar storage is allocated
+	appendMu    sync.Mutex
+	broken      error // error of a failed write; the instance then accepts no more writes
+	push        pusher
+	writers     *writerWatch
+	origins     *origins.History
+	backfill    backfillRanges
+	histograms  histogramBuffers
+	counters    *tsdbmetrics.Metrics
+	limiter     *serieslimit.Limiter
+	limitsEpoch uint64
+	exemplars   exemplarBuffer
 	// minValidTime is the minimum timestamp for in-order samples. Unlike the head's own value, it
 	// never decreases.
 	minValidTime int64
@@ -393,7 +393,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	inst := &tsdbInstance{
 		tenant: t, db: opened.DB, tsdbEpoch: opened.Epoch, report: opened.Report, blocks: t.blocks,
 		queriers: queriers, blocksAtOpen: recorded.Blocks, logID: walID, storesST: storesST,
-		counters: counters, limitsEpoch: epoch, hasExemplarStorage: opened.Exemplars && exemplars > 0,
+		counters: counters, limitsEpoch: epoch,
 		minValidTime: math.MinInt64, lowestSinceCompaction: math.MaxInt64, oooPause: pause,
 		onGC: onGC, progress: progress, chunkFileAtOpen: chunkFile, limiter: limiter,
 		compactLock: make(chan struct{}, 1), shipLock: make(chan struct{}, 1),
@@ -413,7 +413,9 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	inst.writers = newWriterWatch(inst)
 	gate.push = &inst.push
 
-	if err := errors.Join(inst.reportLoss(), inst.recordOpen()); err != nil {
+	err = errors.Join(inst.openExemplarBuffer(ctx, opened.MaxExemplars), inst.reportLoss(), inst.recordOpen())
+	if err != nil {
+		inst.exemplars.charge.Release()
 		t.inventory.detach()
 		inst.beginClose()
 		return nil, errors.Join(fmt.Errorf("open tenant %s: %w", t.id, err), opened.DB.Close())
@@ -573,6 +575,7 @@ func (inst *tsdbInstance) close() error {
 	inst.tenant.ing.oldBlocks.set(inst, oldBlocks{})
 	inst.writers.detector.Close()
 	inst.origins.Close()
+	inst.exemplars.charge.Release()
 	inst.tenant.ing.metrics.openTenants.Dec()
 	if inst.report.HasCorruption() {
 		inst.tenant.ing.metrics.corruptTenants.Dec()

@@ -14,8 +14,8 @@ var translationStrategies = []string{
 	"NoTranslation",
 }
 
-// OTLPSettings holds a tenant's parsed limits for the conversion of OTLP metrics. All fields except
-// DropResourceAttributes have the meaning of the otlp section of Prometheus' configuration.
+// OTLPSettings holds a tenant's parsed limits for the conversion of OTLP metrics. The first group of fields
+// has the meaning of the otlp section of Prometheus' configuration.
 type OTLPSettings struct {
 	TranslationStrategy                  string
 	PromoteResourceAttributes            []string
@@ -26,6 +26,9 @@ type OTLPSettings struct {
 	ConvertHistogramsToNHCB              bool
 	LabelNameUnderscoreSanitization      bool
 	LabelNamePreserveMultipleUnderscores bool
+
+	// DeriveInstance gives a resource without service.instance.id a hash of its attributes as that ID.
+	DeriveInstance bool
 	// DropResourceAttributes are removed before the conversion.
 	DropResourceAttributes []string
 }
@@ -50,7 +53,10 @@ func (v *Values) registerOTLPFlags(f *flag.FlagSet) {
 	f.BoolVar(&v.OTLPKeepIdentifyingResourceAttributes, "limits.otlp-keep-identifying-resource-attributes", false,
 		"Keep service.name, service.namespace and service.instance.id as labels of target_info, in addition to job "+
 			"and instance.")
-	f.BoolVar(&v.OTLPPromoteScopeMetadata, "limits.otlp-promote-scope-metadata", false,
+	f.BoolVar(&v.OTLPDeriveInstance, "limits.otlp-derive-instance", true,
+		"Set the label instance to a hash of the OTLP resource attributes if service.instance.id is missing. If "+
+			"false, the replicas of such a service write to the same series, as in Prometheus.")
+	f.BoolVar(&v.OTLPPromoteScopeMetadata, "limits.otlp-promote-scope-metadata", true,
 		"Store the name, version, schema URL and attributes of the OTLP instrumentation scope as labels with the "+
 			"prefix otel_scope_. This separates libraries that use the same metric name.")
 	f.BoolVar(&v.OTLPLabelNameUnderscoreSanitization, "limits.otlp-label-name-underscore-sanitization", true,
@@ -77,6 +83,7 @@ func (v *Values) parseOTLP() (OTLPSettings, error) {
 		TranslationStrategy:                  v.OTLPTranslationStrategy,
 		PromoteAllResourceAttributes:         v.OTLPPromoteAllResourceAttributes,
 		KeepIdentifyingResourceAttributes:    v.OTLPKeepIdentifyingResourceAttributes,
+		DeriveInstance:                       v.OTLPDeriveInstance,
 		PromoteScopeMetadata:                 v.OTLPPromoteScopeMetadata,
 		ConvertHistogramsToNHCB:              v.OTLPConvertHistogramsToNHCB,
 		LabelNameUnderscoreSanitization:      v.OTLPLabelNameUnderscoreSanitization,

@@ -71,7 +71,7 @@ func TestSystemTenantIsExemptFromDefaultIngestionLimits(t *testing.T) {
 	require.Zero(t, l.IngestionRate(System))
 
 	require.Equal(t, 10, l.MaxLabelValueLength("a"))
-	require.Equal(t, []int{100, 1024, 4096, 32 << 10}, []int{
+	require.Equal(t, []int{160, 1024, 4096, 32 << 10}, []int{
 		l.MaxLabelNamesPerSeries(System), l.MaxLabelNameLength(System), l.MaxLabelValueLength(System),
 		l.MaxLabelBytesPerSeries(System),
 	})

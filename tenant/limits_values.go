@@ -25,7 +25,7 @@ const AutoShardSize = -1
 const MaxFutureTolerance = 30 * time.Minute
 
 // MaxExemplarCapacity is the highest allowed value of Values.MaxExemplarsPerUser. An ingester allocates the whole
-// buffer at the tenant's first exemplar, so a huge value that is meant as "no limit" would crash the process.
+// buffer while it replays the WAL, so a huge value that is meant as "no limit" would crash the process.
 const MaxExemplarCapacity = 10_000_000
 
 // RaiseHint ends the message of every rejection by a per-tenant limit. The client cannot change
@@ -69,6 +69,7 @@ type Values struct {
 	OTLPIgnoreResourceAttributes             NameList `yaml:"otlp_ignore_resource_attributes"`
 	OTLPDropResourceAttributes               NameList `yaml:"otlp_drop_resource_attributes"`
 	OTLPKeepIdentifyingResourceAttributes    bool     `yaml:"otlp_keep_identifying_resource_attributes"`
+	OTLPDeriveInstance                       bool     `yaml:"otlp_derive_instance"`
 	OTLPPromoteScopeMetadata                 bool     `yaml:"otlp_promote_scope_metadata"`
 	OTLPLabelNameUnderscoreSanitization      bool     `yaml:"otlp_label_name_underscore_sanitization"`
 	OTLPLabelNamePreserveMultipleUnderscores bool     `yaml:"otlp_label_name_preserve_multiple_underscores"`
@@ -142,7 +143,7 @@ func (v *Values) RegisterFlags(f *flag.FlagSet) {
 	f.Var(&v.DropSeries, "limits.drop-series",
 		"Selectors of series to drop on ingestion. Their samples are acknowledged as written, but are not stored. "+
 			"Rule results are not dropped. Flag syntax: [unused_metric, '{job=\"test\"}'].")
-	f.IntVar(&v.MaxLabelNamesPerSeries, "limits.max-label-names-per-series", 100,
+	f.IntVar(&v.MaxLabelNamesPerSeries, "limits.max-label-names-per-series", 160,
 		"Maximum number of labels per series, including the metric name. Series with more labels are rejected with "+
 			"400 and reason too_many_labels.")
 	f.IntVar(&v.MaxLabelNameLength, "limits.max-label-name-length", 1024,
@@ -168,10 +169,10 @@ func (v *Values) RegisterFlags(f *flag.FlagSet) {
 		"Maximum number of metric families per tenant whose metadata (type, help, unit) is stored. 0 disables "+
 			"metadata storage. At the limit, new families replace those that were not received for an hour, and are "+
 			"dropped if there are none. Samples are not affected.")
-	f.IntVar(&v.MaxExemplarsPerUser, "limits.max-exemplars-per-user", 500,
-		"Maximum number of exemplars per tenant that are kept in memory, at about 100 bytes each. 0 disables "+
-			"exemplar storage. At the limit, new exemplars replace the oldest and are not rejected. Each ingester "+
-			"allocates the whole buffer at the tenant's first exemplar. Must be at most 10,000,000.")
+	f.IntVar(&v.MaxExemplarsPerUser, "limits.max-exemplars-per-user", 100_000,
+		"Maximum number of exemplars per tenant that each ingester keeps in memory, at about 160 bytes each. 0 "+
+			"disables exemplar storage. The buffer grows on demand, within the tenant's memory account. If it is "+
+			"full, new exemplars replace the oldest and are not rejected. Must be at most 10,000,000.")
 	f.BoolVar(&v.StartTimestamps, "limits.start-timestamps", false,
 		"Store the start timestamps of samples and use them in PromQL functions such as rate, like the Prometheus "+
 			"features st-storage and use-start-timestamps. Deltas require this setting. The tenant's queries become "+
@@ -182,8 +183,9 @@ func (v *Values) RegisterFlags(f *flag.FlagSet) {
 	f.BoolVar(&v.InfluxUTF8Names, "limits.influx-utf8-names", false,
 		"Store the names of Influx measurements, fields and tags unchanged, instead of replacing special "+
 			"characters with underscores.")
-	f.StringVar(&v.InfluxDBLabel, "limits.influx-db-label", "",
-		"Name of a label that stores the database or bucket of an Influx write. If empty, no label is added.")
+	f.StringVar(&v.InfluxDBLabel, "limits.influx-db-label", "db",
+		"Name of the label that stores the database or bucket of an Influx write. The organization gets the same "+
+			"name with the suffix _org. If empty, no label is added, and equal series of different databases merge.")
 	f.StringVar(&v.InfluxDatabases, "limits.influx-databases", "",
 		"Comma-separated names that the Influx statement SHOW DATABASES returns. Writes may use any database.")
 	f.IntVar(&v.IngestionTenantShardSize, "limits.ingestion-tenant-shard-size", AutoShardSize,
@@ -193,7 +195,7 @@ func (v *Values) RegisterFlags(f *flag.FlagSet) {
 	f.StringVar(&v.UsageLabel, "limits.usage-label", "",
 		"Name of a label, such as team, by which the tenant's active series are counted in the usage series "+
 			"duramen_usage_attributed_series. The 100 largest values are recorded. If empty, only totals are recorded.")
-	duration.Var(f, &v.PushgatewayKeep, "limits.pushgateway-keep", 35*24*time.Hour,
+	duration.Var(f, &v.PushgatewayKeep, "limits.pushgateway-keep", 0,
 		"Time after its last push at which a group of the Pushgateway API expires. Its series then end. 0 means that "+
 			"groups never expire.")
 	v.registerHAFlags(f)
@@ -328,7 +330,8 @@ func (v *Values) Validate() error {
 	rejectIf(v.MaxExemplarsPerUser < 0, "max_exemplars_per_user", v.MaxExemplarsPerUser,
 		"must be positive, or 0 to disable exemplar storage")
 	rejectIf(v.MaxExemplarsPerUser > MaxExemplarCapacity, "max_exemplars_per_user", v.MaxExemplarsPerUser,
-		fmt.Sprintf("must be at most %d, because each ingester allocates this memory at once", MaxExemplarCapacity))
+		fmt.Sprintf("must be at most %d, because each ingester allocates this memory during a WAL replay",
+			MaxExemplarCapacity))
 	rejectIf(v.IngestionTenantShardSize < AutoShardSize, "ingestion_tenant_shard_size", v.IngestionTenantShardSize,
 		"must be positive, 0 for all ingesters, or -1 for automatic")
 	rejectIf(v.MaxFetchedSeriesPerQuery < 0, "max_fetched_series_per_query", v.MaxFetchedSeriesPerQuery,

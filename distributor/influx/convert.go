@@ -150,8 +150,8 @@ func (c *converter) encodeTags(d *lineprotocol.Decoder) (renamed uint64, _ error
 	key, value, err := d.NextTag()
 	for ; key != nil; key, value, err = d.NextTag() {
 		c.encoded = c.appendName(c.encoded[:0], key, false)
-		if string(c.encoded) == c.database.label {
-			c.encoded = append(append(c.encoded[:0], model.ExportedLabelPrefix...), c.database.label...)
+		if c.database.reserves(c.encoded) {
+			c.encoded = slices.Insert(c.encoded, 0, []byte(model.ExportedLabelPrefix)...)
 		}
 		if !bytes.Equal(c.encoded, key) {
 			renamed += xxhash.Sum64(key) // A sum does not depend on the order of the tags.

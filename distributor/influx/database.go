@@ -14,11 +14,20 @@ import (
 // maxDatabaseBytes limits the value of the database label, which is copied for each line.
 const maxDatabaseBytes = 512
 
+// orgSuffix follows the name of the database label in the label for the organization.
+const orgSuffix = "_org"
+
 // database is the destination that the parameters of a write select in InfluxDB.
 type database struct {
 	hash    uint64 // of the name and the organization
 	label   string // the limit influx_db_label
-	encoded []byte // the label with the name as its value, or nil
+	encoded []byte // the labels for the name and the organization, or nil
+}
+
+// reserves reports whether a tag must not become the label with the given name.
+func (db *database) reserves(name []byte) bool {
+	n := len(db.label)
+	return n > 0 && len(name) >= n && string(name[:n]) == db.label && (len(name) == n || string(name[n:]) == orgSuffix)
 }
 
 // parseDatabase names a database as InfluxDB 1.8 names buckets: DB/RP, or DB with the default
@@ -33,15 +42,20 @@ func parseDatabase(query url.Values, label string) (database, error) {
 			"the parameters db and rp select %.100q, but bucket selects %.100q; set only one of them", v1, v2)
 	}
 
-	name := cmp.Or(v2, v1)
-	db := database{hash: xxhash.Sum64String(name + "\x00" + cmp.Or(query.Get("org"), query.Get("orgID"))), label: label}
-	if label == "" || name == "" {
+	name, org := cmp.Or(v2, v1), cmp.Or(query.Get("org"), query.Get("orgID"))
+	db := database{hash: xxhash.Sum64String(name + "\x00" + org), label: label}
+	if label == "" {
 		return db, nil
 	}
-	if len(name) > maxDatabaseBytes {
-		return db, errkind.New(errkind.Invalid, "database name has %d bytes; the maximum is %d",
-			len(name), maxDatabaseBytes)
+	if n := max(len(name), len(org)); n > maxDatabaseBytes {
+		return db, errkind.New(errkind.Invalid, "database or organization name has %d bytes; the maximum is %d",
+			n, maxDatabaseBytes)
 	}
-	db.encoded = remotewrite.AppendLabel(nil, label, name)
+	if name != "" {
+		db.encoded = remotewrite.AppendLabel(db.encoded, label, name)
+	}
+	if org != "" {
+		db.encoded = remotewrite.AppendLabel(db.encoded, label+orgSuffix, org)
+	}
 	return db, nil
 }

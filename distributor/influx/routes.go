@@ -107,7 +107,7 @@ func (h writeHandler) serve(w http.ResponseWriter, req *http.Request) {
 			if err != nil { // The error can quote a part of the password.
 				return errkind.New(errkind.Invalid, "the URL parameters have a semicolon or an invalid escape")
 			}
-			r.MergeAdvice = "rename the source, or set the limit influx_utf8_names or influx_db_label"
+			r.MergeAdvice = "rename the source, or set the limit influx_utf8_names"
 			s := h.limits.Influx(in.Tenant)
 			c = converter{r: r, body: in.Body, now: in.Now, suffix: s.ValueSuffix, utf8Names: s.UTF8Names}
 			if c.unit, err = parsePrecision(query.Get("precision")); err != nil {

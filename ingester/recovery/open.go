@@ -52,9 +52,8 @@ type Result struct {
 	Epoch uint64
 	// Registry holds the Prometheus metrics of DB, and no other metrics.
 	Registry *prometheus.Registry
-	// Exemplars is true if the WAL contains exemplars. Otherwise DB has no exemplar storage,
-	// regardless of Options.TSDB.
-	Exemplars bool
+	// MaxExemplars is the capacity of the exemplar storage of DB. It is at most 1 if the WAL has no exemplars.
+	MaxExemplars int64
 	// SnapshotErr is the reason why the snapshot in Options.Snapshot was not used, or nil.
 	SnapshotErr error
 	Report      Report
@@ -128,7 +127,6 @@ func (r *Result) open(ctx context.Context, o Options) error {
 	if err != nil {
 		return err
 	}
-	r.Exemplars = logs.HasExemplars
 	r.SnapshotErr = errors.Join(r.SnapshotErr, logs.SnapshotErr)
 
 	if err := r.replay(ctx, o, logs); err != nil {
@@ -147,9 +145,10 @@ func (r *Result) open(ctx context.Context, o Options) error {
 // loss.
 func (r *Result) replay(ctx context.Context, o Options, logs *wal.Result) error {
 	options := *o.TSDB
-	if !r.Exemplars {
-		options.MaxExemplars = 0 // Most tenants have no exemplars. The storage is allocated when the first one arrives.
+	if !logs.HasExemplars { // Most tenants have none.
+		options.MaxExemplars = min(options.MaxExemplars, 1)
 	}
+	r.MaxExemplars = options.MaxExemplars
 
 	// Prometheus skips the out-of-order WAL after it has repaired the WAL itself. In that case, the
 	// TSDB must be opened a second time.

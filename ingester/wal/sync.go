@@ -94,8 +94,8 @@ func NewSyncer(opts SyncerOptions, log *slog.Logger, reg prometheus.Registerer) 
 // before the write is acknowledged to the client. That includes writes of only duplicate samples,
 // because the first copy may not be on disk yet.
 //
-// By default, Committed only marks the WAL for the next periodic sync. If SyncerOptions.OnCommit is
-// set, it waits until the samples are on disk, and concurrent callers share one sync.
+// If SyncerOptions.OnCommit is set, Committed waits until the samples are on disk, and concurrent
+// callers share one sync. Otherwise it only marks the WAL for the next periodic sync.
 //
 // If Committed returns an error, the samples may not be on disk and must not be acknowledged. The
 // error is an errkind.Unavailable error. Unless ctx was canceled, the OnError callback has been

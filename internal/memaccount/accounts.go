@@ -155,6 +155,9 @@ func (a *Accounts) room(tenantID string, use Use, limit int64) (inAccount, inBud
 		// Almost every tenant sends metadata. Half of the budget must remain for state that is not optional.
 		inBudget = min(inBudget, (a.cfg.StateBytes/2-(a.all[use]-b[use]-largest[use]))/4*3-b[use])
 	}
+	if use == Exemplars { // The buffers of all tenants keep growing, so they get a quarter of the budget together.
+		inBudget = min(inBudget, (a.cfg.StateBytes/4-(a.all[use]-b[use]-largest[use]))/4*3-b[use])
+	}
 	return min(inAccount, limit/8*eighths-state), inBudget
 }
 

@@ -31,6 +31,8 @@ const (
 	Alertmanager
 	// Notifications is for routing and sending what the built-in Alertmanager has accepted.
 	Notifications
+	// Exemplars is for the exemplar buffers of ingesters.
+	Exemplars
 
 	useCount
 )
@@ -56,6 +58,7 @@ var uses = [useCount]struct {
 
 	Alertmanager:  {"alertmanager", 6},
 	Notifications: {"notifications", 7},
+	Exemplars:     {"exemplars", 2},
 }
 
 // String returns the name of the use in metrics and APIs.

@@ -95,7 +95,7 @@ func TestTracesOfWritesAndQueries(t *testing.T) {
 	require.NoError(t, err)
 	t.Cleanup(spans.Stop)
 	n := startNode(t, t.TempDir(), "-tracing.otlp-endpoint="+spans.Address(), "-tracing.otlp-insecure",
-		"-tracing.sample-ratio=0", "-ingester.wal-sync=commit", "-log.level=debug")
+		"-tracing.sample-ratio=0", "-log.level=debug")
 	// Aligned to a minute, so that no block boundary separates the samples.
 	old := client.Now()/60_000*60_000 - 20*time.Hour.Milliseconds()
 	lset := map[string]string{"__name__": "up", "job": "x"}

@@ -24,7 +24,7 @@ func TestWriteTraceSpansAllReplicas(t *testing.T) {
 		Binary: duramenBinary, Dir: t.TempDir(),
 		Args: []string{
 			"-tracing.otlp-endpoint=" + spans.Address(), "-tracing.otlp-insecure", "-tracing.sample-ratio=0",
-			"-ingester.wal-sync=commit", "-log.level=warn",
+			"-log.level=warn",
 		},
 		Members: []cluster.Member{
 			{Name: "node-a-0", Target: "all", Zone: "a"},

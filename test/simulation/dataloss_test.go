@@ -11,8 +11,8 @@ import (
 
 // In these scenarios, zone c loses samples that zone b has missed. Only zone a still has them.
 
-func (w *world) threeZonesWithoutUploads() (_ *cluster, a, b, c *member) {
-	cl, a, b, c := w.threeZones()
+func (w *world) threeZonesWithoutUploads(flags ...string) (_ *cluster, a, b, c *member) {
+	cl, a, b, c := w.threeZones(flags...)
 	cl.setUploadsDown(true)
 	return cl, a, b, c
 }
@@ -137,7 +137,7 @@ func TestRestoreWithoutWitness(t *testing.T) {
 // Remote read cannot carry a warning, so it must fail.
 func TestPowerFailure(t *testing.T) {
 	simulate(t, func(w *world) {
-		cl, a, b, c := w.threeZonesWithoutUploads()
+		cl, a, b, c := w.threeZonesWithoutUploads("-ingester.wal-sync=interval")
 		b.kill()
 		time.Sleep(5500 * time.Millisecond)
 		cl.awaitWrite()

@@ -73,7 +73,7 @@ func TestFullStop(t *testing.T) {
 	for name, end := range map[string]func(*member){"clean": (*member).stop, "power failure": (*member).cutPower} {
 		t.Run(name, func(t *testing.T) {
 			simulate(t, func(w *world) {
-				cl, a, _, _ := w.threeZones("-ingester.wal-sync=commit")
+				cl, a, _, _ := w.threeZones()
 				for _, m := range cl.members {
 					end(m)
 				}

@@ -398,7 +398,7 @@ func TestPrintedConfigRoundTrips(t *testing.T) {
 	cmd, err := Parse([]string{
 		"-config.print", "-data-dir=/x", "-limits.max-global-series-per-user=7", "-limits.out-of-order-time-window=90m",
 		"-log.format=json",
-		"-ingester.wal-sync=commit", "-bucket.filesystem.directory=/y", "-querier.timeout=3m",
+		"-ingester.wal-sync=interval", "-bucket.filesystem.directory=/y", "-querier.timeout=3m",
 	}, nil)
 	require.NoError(t, err)
 	require.Equal(t, Print, cmd.Action)

@@ -40,6 +40,23 @@ func TestInfluxCollisionWarnsWithoutRejecting(t *testing.T) {
 			require.NoError(t, n.distributor.CheckStreams(), "the source was renamed: %v", c)
 		}
 		require.Contains(t, n.log.String(), "a_b_c")
+	}, "-limits.influx-db-label=")
+}
+
+func TestInfluxDatabasesAreDistinctSeries(t *testing.T) {
+	withPushNode(t, func(t *testing.T, n *pushNode) {
+		selectors := map[string]string{
+			"": `db=""`, "db=a": `db="a"`, "db=a&rp=b": `db="a/b"`, "bucket=b": `db="b",db_org=""`,
+			"bucket=b&org=x": `db="b",db_org="x"`, "bucket=b&orgID=y": `db="b",db_org="y"`,
+		}
+		for query := range selectors {
+			n.writeInflux(http.StatusNoContent, query, fmt.Sprint("m,db_org=tag value=", len(query)))
+		}
+		n.pass(time.Second)
+		for query, selector := range selectors {
+			require.Equal(t, fmt.Sprint(len(query)), n.value(`m{exported_db_org="tag",`+selector+"}"), query)
+		}
+		require.NoError(t, n.distributor.CheckStreams())
 	})
 }
 
@@ -69,7 +86,7 @@ func TestInfluxLimitsKeepStreamsApart(t *testing.T) {
 			require.Equal(t, fmt.Sprint(i+1), n.value(selector), selector)
 		}
 		require.NoError(t, n.distributor.CheckStreams())
-	}, "-limits.influx-utf8-names", "-limits.influx-db-label=db")
+	}, "-limits.influx-utf8-names")
 }
 
 func TestInfluxProbes(t *testing.T) {
