@@ -23,7 +23,7 @@ import (
 const warningUnknownFields = "unknown_fields"
 
 const collisionAdvice = "give each sender its own " + instanceAttribute + ", or keep the difference with " +
-	"otlp_promote_resource_attributes, otlp_promote_scope_metadata or otlp_translation_strategy"
+	"otlp_promote_resource_attributes or otlp_translation_strategy"
 
 // infoBytes is the memory of an entry in conversion.infos, with room to grow.
 const infoBytes = 64
@@ -156,7 +156,12 @@ func (c *conversion) prepare(rm pmetric.ResourceMetrics, f *filter) error {
 	if err := c.trimResource(attributes); err != nil || !f.resource(rm) {
 		return err
 	}
+	c.deriveInstance(attributes)
 	c.listPoints(rm, identity)
+	c.nameScopes(rm)
+	if err := c.exportTargetLabels(attributes, c.points[c.current:]); err != nil {
+		return err
+	}
 	return c.promoteHALabels(attributes, c.points[c.current:])
 }
 

@@ -2,8 +2,8 @@
 //
 // A request is checked and decoded (decode.go, json.go), its unusable data points are removed
 // (filter.go), and Prometheus' converter turns the other points into a write request (convert.go).
-// Names and labels are therefore the same as in Prometheus. Streams that this translation merges
-// are reported by package collision. See
+// Names and labels are therefore those of Prometheus, plus the labels that keep streams apart
+// (identity.go). Streams that still merge are reported by package collision. See
 // https://opentelemetry.io/docs/specs/otlp/ for the protocol.
 package otlp
 

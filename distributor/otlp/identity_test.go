@@ -54,17 +54,62 @@ func addStream(metrics pmetric.Metrics, second int) testStream {
 	return testStream{rm.Resource().Attributes(), p.Attributes(), rm.ScopeMetrics().At(0), list.At(0)}
 }
 
+func TestDistinctStreamsAreDistinctSeries(t *testing.T) {
+	changes := []func(testStream){
+		func(testStream) {},
+		func(s testStream) { s.resource.PutStr("host", "a") },
+		func(s testStream) { s.resource.PutStr("host", "b") },
+		func(s testStream) { s.resource.PutStr("host", "c"); s.resource.PutStr(instanceAttribute, "") },
+		func(s testStream) { s.resource.PutStr("host", "d"); s.resource.PutStr(instanceAttribute, "") },
+		func(s testStream) { s.resource.PutStr("host", "a"); s.point.PutStr("instance", "x") },
+		func(s testStream) { s.resource.PutStr("host", "b"); s.point.PutStr("instance", "x") },
+		func(s testStream) { s.resource.Clear(); s.resource.PutInt("process.pid", 1) },
+		func(s testStream) { s.resource.Clear(); s.resource.PutInt("process.pid", 2) },
+		func(s testStream) { s.scope.Scope().SetName("b") },
+		func(s testStream) { s.scope.Scope().SetVersion("2") },
+		func(s testStream) { s.scope.SetSchemaUrl("b") },
+		func(s testStream) { s.scope.Scope().Attributes().PutBool("b", true) },
+		func(s testStream) { s.point.PutStr("job", "b") },
+	}
+	metrics := pmetric.NewMetrics()
+	for _, change := range changes {
+		change(addStream(metrics, 0))
+	}
+	r, s := convertWith(t, metrics, defaults)
+	require.Empty(t, r.Warnings)
+	require.Zero(t, s.skipped)
+	require.Equal(t, len(changes), strings.Count(strings.Join(r.Lines(t), ""), `__name__="m_seconds"`))
+}
+
+// A change of the derived instance would start new series at an upgrade, or at the failover of an HA pair.
+func TestDerivedInstanceIsStable(t *testing.T) {
+	for _, resource := range []string{"service.name s pod p", "pod p __replica__ a service.name s"} {
+		metrics := pmetric.NewMetrics()
+		otlptest.AddGauge(otlptest.AddResource(metrics, strings.Fields(resource)...), "m", now, 1)
+		for _, line := range mustConvert(t, metrics, defaults).Lines(t)[:2] { // with target_info
+			require.Contains(t, line, `instance="5ffb9aa2a04557c5", job="s"`)
+		}
+	}
+}
+
+// The SDKs limit the attributes of a resource or a point to 128.
+func TestAllAttributesOfAnSDKAreKept(t *testing.T) {
+	metrics := pmetric.NewMetrics()
+	s := addStream(metrics, 0)
+	for i := range 128 {
+		s.resource.PutStr(fmt.Sprint("attribute", i), "v")
+	}
+	r := mustConvert(t, metrics, defaults)
+	require.Empty(t, r.Warnings)
+	require.Equal(t, 128, strings.Count(r.Lines(t)[1], "attribute"))
+}
+
 func TestMergedStreamsAreReported(t *testing.T) {
 	for name, change := range map[string]func(testStream){
-		"resource": func(s testStream) { s.resource.PutStr("host", "b") },
 		"namespace": func(s testStream) {
 			s.resource.PutStr("service.namespace", "a")
 			s.resource.PutStr("service.name", "b")
 		},
-		"scope name":      func(s testStream) { s.scope.Scope().SetName("b") },
-		"scope version":   func(s testStream) { s.scope.Scope().SetVersion("2") },
-		"scope schema":    func(s testStream) { s.scope.SetSchemaUrl("b") },
-		"scope attribute": func(s testStream) { s.scope.Scope().Attributes().PutBool("b", true) },
 		"name":            func(s testStream) { s.metric.SetName("m_seconds") },
 		"non-ASCII name":  func(s testStream) { s.metric.SetName("m.温度.seconds") },
 		"unit":            func(s testStream) { s.metric.SetUnit("s") },
@@ -72,7 +117,6 @@ func TestMergedStreamsAreReported(t *testing.T) {
 		"attribute key":   func(s testStream) { s.point.Clear(); s.point.PutStr("k_k", "1") },
 		"attribute type":  func(s testStream) { s.point.PutInt("k.k", 1) },
 		"empty attribute": func(s testStream) { s.point.PutStr("empty", "") },
-		"attribute job":   func(s testStream) { s.point.PutStr("job", "b") },
 		"reserved key":    func(s testStream) { s.point.PutStr("__name__", "b") },
 		"type": func(s testStream) {
 			points := s.metric.Gauge().DataPoints()
@@ -169,7 +213,7 @@ func TestEachPointIsCountedOnce(t *testing.T) {
 
 func TestHALabelsOfResources(t *testing.T) {
 	l := defaults
-	l.change = func(v *tenant.Values) { v.HAReplicaLabel = "ha_replica" }
+	l.change = func(v *tenant.Values) { v.HAReplicaLabel, v.OTLPDeriveInstance = "ha_replica", false }
 	for _, c := range []struct{ resource, point, want string }{
 		{"cluster c ha.replica r", "", `, cluster="c", ha_replica="r"`},
 		{"cluster c", "ha_replica r", `, cluster="c", ha_replica="r"`},
@@ -209,9 +253,9 @@ func TestPromotedScopesAreBounded(t *testing.T) {
 	addStream(metrics, 0).scope.Scope().SetName(strings.Repeat("x", maxTextBytes+1))
 	addStream(metrics, 1).scope.Scope().Attributes().PutStr("k", strings.Repeat("x", maxTextBytes))
 	l := defaults
-	require.Empty(t, mustConvert(t, metrics, l).Skipped)
-	l.change = func(v *tenant.Values) { v.OTLPPromoteScopeMetadata = true }
 	require.Equal(t, 2, mustConvert(t, metrics, l).Skipped[0].Samples)
+	l.change = func(v *tenant.Values) { v.OTLPPromoteScopeMetadata = false }
+	require.Empty(t, mustConvert(t, metrics, l).Skipped)
 }
 
 func TestPointsInUnknownFieldsCauseAWarning(t *testing.T) {

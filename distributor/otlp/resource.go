@@ -15,8 +15,6 @@ import (
 )
 
 const (
-	// instanceAttribute is the resource attribute that becomes the label "instance".
-	instanceAttribute = "service.instance.id"
 	// digestSuffixBytes is the length of the suffix that ends a shortened value.
 	digestSuffixBytes = len("...") + 16
 	// textExpansion bounds the memory for formatting a list or map as JSON, as a multiple of valueBytes.

@@ -28,6 +28,7 @@ type Limits interface {
 type settings struct {
 	prometheusremotewrite.Settings
 
+	deriveInstance             bool
 	droppedAttributes          []string
 	clusterLabel, replicaLabel string
 
@@ -53,6 +54,7 @@ func settingsOf(limits Limits, tenantID string) *settings {
 			LabelNameUnderscoreSanitization:      o.LabelNameUnderscoreSanitization,
 			LabelNamePreserveMultipleUnderscores: o.LabelNamePreserveMultipleUnderscores,
 		},
+		deriveInstance:    o.DeriveInstance,
 		droppedAttributes: o.DropResourceAttributes,
 		maxLabels:         cmp.Or(limits.MaxLabelNamesPerSeries(tenantID), math.MaxInt),
 		maxLabelBytes:     cmp.Or(limits.MaxLabelBytesPerSeries(tenantID), math.MaxInt),

@@ -200,8 +200,8 @@ func TestOTLPStreamsInSeparateRequestsAreReported(t *testing.T) {
 	withPushNode(t, func(t *testing.T, n *pushNode) {
 		send := func(host string) string {
 			metrics := pmetric.NewMetrics()
-			otlptest.AddDelta(otlptest.AddResource(metrics), "m", time.Now().Add(-time.Second), time.Now(), 1)
-			metrics.ResourceMetrics().At(0).Resource().Attributes().PutStr("host.name", host)
+			list := otlptest.AddResource(metrics, "service.instance.id", "not unique", "host.name", host)
+			otlptest.AddDelta(list, "m", time.Now().Add(-time.Second), time.Now(), 1)
 			return n.do("POST", "/v1/metrics", bytes.NewReader(otlptest.Encode(t, metrics, false)),
 				"Content-Type", "application/x-protobuf").body
 		}

@@ -250,7 +250,7 @@ func TestOTLPEqualsPrometheus(t *testing.T) {
 	for name, s := range settings {
 		overrides += fmt.Sprintf("  %s: {%s}\n", name, regexp.MustCompile(`\w+:`).ReplaceAllString(s, "otlp_$0"))
 	}
-	server := processtest.Duramen(t, duramenBinary, t.TempDir(),
+	server := processtest.Duramen(t, duramenBinary, t.TempDir(), "-limits.otlp-promote-scope-metadata=false",
 		"-limits.overrides-file="+writeFile(t, "overrides.yaml", overrides))
 
 	paths := []string{

@@ -28,7 +28,8 @@ func exportOTLP(t *testing.T, c *client.Client, metrics pmetric.Metrics) string 
 func TestOTLPStoresOrReportsEveryStream(t *testing.T) {
 	t.Parallel()
 	server := processtest.Duramen(t, duramenBinary, t.TempDir(), "-limits.overrides-file="+
-		writeFile(t, "overrides.yaml", "overrides: {b: {otlp_promote_scope_metadata: true, start_timestamps: true}}"))
+		writeFile(t, "overrides.yaml",
+			"overrides: {a: {otlp_promote_scope_metadata: false}, b: {start_timestamps: true}}"))
 	plain, tuned := client.Duramen(server.URL, "a"), client.Duramen(server.URL, "b")
 	now := time.Now()
 	ago := func(seconds int) time.Time { return now.Add(-time.Duration(seconds) * time.Second) }
@@ -57,7 +58,7 @@ func TestOTLPStoresOrReportsEveryStream(t *testing.T) {
 			otlptest.AddGauge(otlptest.AddResource(metrics), "requests", now, 7)
 			metrics.ResourceMetrics().At(i).ScopeMetrics().At(0).Scope().SetName(fmt.Sprint("library", i))
 		}
-		require.Regexp(t, `"rejectedDataPoints":"1".*otlp_promote_scope_metadata`, exportOTLP(t, plain, metrics))
+		require.Regexp(t, `"rejectedDataPoints":"1".*merged_streams`, exportOTLP(t, plain, metrics))
 		warnings, err := plain.Metric(t.Context(), "duramen_distributor_write_warnings_total", "merged_streams")
 		require.NoError(t, err)
 		require.Equal(t, 1.0, warnings)
@@ -74,7 +75,7 @@ func TestOTLPStoresOrReportsEveryStream(t *testing.T) {
 			}
 		}
 		for name, fill := range map[string]func(pcommon.Map){
-			"long": many(1, 6000), "huge": many(1, 300_000), "total": many(20, 4000), "count": many(150, 1),
+			"long": many(1, 6000), "huge": many(1, 300_000), "total": many(20, 4000), "count": many(200, 1),
 			"key":  func(m pcommon.Map) { m.PutStr(strings.Repeat("k", 2000), "v") },
 			"list": func(m pcommon.Map) { m.PutEmptySlice("args").AppendEmpty().SetStr(strings.Repeat("x", 6000)) },
 		} {
