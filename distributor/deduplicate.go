@@ -20,7 +20,7 @@ const (
 	// firstParsedSource is the lowest value in haState.sources that is not a number from the cache.
 	firstParsedSource = math.MaxUint16 + 1
 	// batchBytes estimates the memory of a hapair.Batch and its map entries, excluding the names.
-	batchBytes = 256
+	batchBytes = 1 << 10
 )
 
 // haState assigns the series of a request to the HA replicas that sent them. A request can mix any
@@ -170,12 +170,17 @@ func (r *request) cacheSeries(c *cache, i int, ref uint64, tag uint32) {
 // replica must be dropped, it sets r.ha.mixed and leaves them to filter.
 func (r *request) deduplicate(ctx context.Context) error {
 	r.measureBatches()
+	needsTimes := false
 	for i := range r.ha.batches {
 		// A replica whose samples are all rejected as too far in the future must not hold the lease, or
 		// the samples of both replicas would be lost. Its batch counts as empty, and filter rejects it.
 		if b := &r.ha.batches[i]; b.MinTime > r.maxT {
 			b.Reset(b.Source, math.MaxInt64, math.MinInt64)
 		}
+		needsTimes = needsTimes || r.ha.batches[i].NeedsTimes()
+	}
+	if needsTimes {
+		r.listTimes()
 	}
 	if err := r.decide(ctx); err != nil {
 		return err
@@ -233,6 +238,27 @@ func (r *request) measureBatches() {
 			minT, maxT = min(minT, e.T), max(maxT, e.T)
 		}
 		b.MinTime, b.MaxTime = minT, maxT
+	}
+}
+
+// listTimes passes the timestamps to the batches that cover a long time, such as a backlog.
+func (r *request) listTimes() {
+	for i := range r.ha.sources {
+		b := r.batchOf(i)
+		if b == nil || !b.NeedsTimes() {
+			continue
+		}
+		floats, histograms, exemplars := r.Batch.Start(i)
+		end := &r.Batch.Series[i]
+		for _, s := range r.Batch.Floats[floats:end.FloatsEnd] {
+			b.AddTime(s.T)
+		}
+		for _, s := range r.Batch.Histograms[histograms:end.HistogramsEnd] {
+			b.AddTime(s.T)
+		}
+		for _, e := range r.Exemplars[exemplars:end.ExemplarsEnd] {
+			b.AddTime(e.T)
+		}
 	}
 }
 

@@ -400,3 +400,19 @@ func TestCacheIsReplacedWhenSourceNumbersRunOut(t *testing.T) {
 	require.NotSame(t, c, tenant.cache(1))
 	require.Zero(t, account.Used())
 }
+
+func TestHAStandbyFillsGapWithinRequestOfLeader(t *testing.T) {
+	runHA(t, func(t *testing.T, f *haFixture) {
+		start := time.Now().Add(-time.Hour).UnixMilli()
+		backlog := func(replica string, seconds ...int64) prompb.TimeSeries {
+			s := prompb.TimeSeries{Labels: haSeries("prod", replica, 0).Labels}
+			for _, second := range seconds {
+				s.Samples = append(s.Samples, prompb.Sample{Value: float64(second), Timestamp: start + second*1000})
+			}
+			return s
+		}
+		f.requireStored([]string{prodSeries + " 0", prodSeries + " 15", prodSeries + " 75"}, backlog("a", 0, 15, 75))
+		f.requireStored([]string{prodSeries + " 42", prodSeries + " 57"}, backlog("b", 12, 27, 42, 57, 72))
+		f.requireStored(nil, backlog("a", 50))
+	})
+}

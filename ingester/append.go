@@ -104,6 +104,9 @@ func (i *Ingester) push(
 	}
 	rate.Add(r.Floats+r.Histograms, i.now())
 	t.recordDeferred(r)
+	if len(r.Rejected) > 0 {
+		t.rejected.add(b, r.Rejected, i.now())
+	}
 	i.metrics.observePush(b, r, i.limits.StartTimestamps(tenantID))
 	i.metrics.pushSeconds.Observe(time.Since(begin).Seconds())
 	return nil

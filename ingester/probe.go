@@ -13,6 +13,8 @@ import (
 
 // Probe reports for each probe whether the tenant has a matching sample on this ingester. It does not open
 // the TSDB of an idle tenant, which has received no recent samples.
+//
+// A recently rejected series matches too. The leader of an HA pair has sent it, so deduplication did not lose it.
 func (i *Ingester) Probe(ctx context.Context, tenantID string, probes []ingesterapi.Probe) ([]bool, error) {
 	found := make([]bool, len(probes))
 	t, err := i.tenantForRead(tenantID)
@@ -32,6 +34,9 @@ func (i *Ingester) Probe(ctx context.Context, tenantID string, probes []ingester
 	}
 	defer inst.release()
 	for n, p := range probes {
+		if found[n] = !p.Partial && t.rejected.mayHave(p.Labels, i.now()); found[n] {
+			continue
+		}
 		if found[n], err = inst.probe(ctx, p); err != nil {
 			return nil, fmt.Errorf("probe a series of tenant %s: %w", tenantID, err)
 		}

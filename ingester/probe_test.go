@@ -24,3 +24,18 @@ func TestProbe(t *testing.T) {
 		require.Equal(t, want, found)
 	}
 }
+
+func TestProbeFindsRejectedSeries(t *testing.T) {
+	f, at := newFixture(t), ms(testStart)
+	f.limits.change(func(l *testLimits) { l.series = 1 })
+	f.push(new(batch).floats(named("stored"), 1, at).floats(named("rejected"), 1, at))
+	found, err := f.Probe(t.Context(), "a",
+		[]ingesterapi.Probe{{Labels: named("rejected"), MaxTime: at}, {Labels: named("never_sent"), MaxTime: at}})
+	require.NoError(t, err)
+	require.Equal(t, []bool{true, false}, found)
+
+	tenant, err := f.tenantForRead("a")
+	require.NoError(t, err)
+	require.True(t, tenant.rejected.mayHave(named("rejected"), f.now().Add(rejectedPeriod)))
+	require.False(t, tenant.rejected.mayHave(named("rejected"), f.now().Add(2*rejectedPeriod)))
+}

@@ -60,6 +60,7 @@ type tenantDB struct {
 	metadata *metadata.Families
 	rate     perminute.Counter // samples from remote-write clients
 	ruleRate perminute.Counter // samples from rule evaluations
+	rejected rejectedSeries
 	// retentionAt is the time at which the closed tenant is opened to delete expired blocks, in
 	// milliseconds, or 0 for never.
 	retentionAt atomic.Int64

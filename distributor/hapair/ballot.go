@@ -62,9 +62,10 @@ type ballotEntry struct {
 	failingSince time.Time
 }
 
+// sentClaim holds the time that a replica has claimed since at.
 type sentClaim struct {
-	at         time.Time
-	sampleTime int64
+	at   time.Time
+	runs []run
 }
 
 // setVoters sets the IDs of the voters and the size of a majority. It keeps the votes of the
@@ -100,22 +101,52 @@ func (b *ballot) record(id string, v vote, err error, now time.Time) {
 	}
 }
 
-// decide sets the verdicts of a batch. It reports whether all samples are decided, and whether a
-// claim for the timestamp claimTime should be sent. A leader claims before its lease ends, so that
-// its writes do not wait for the voters.
-func (b *ballot) decide(batch *Batch, now time.Time, timeout time.Duration) (claimTime int64, claims, decided bool) {
-	// A sample from the future is judged as if it were current. Otherwise, it would wait for its time.
-	limit := now.UnixMilli() + gap
-	minT, maxT := min(batch.MinTime, limit), min(batch.MaxTime, limit)
+// decide sets the verdicts of a batch. It returns the time that should be claimed, and whether all samples
+// are decided. A leader claims before its lease ends, so that its writes do not wait for the voters.
+func (b *ballot) decide(batch *Batch, now time.Time, timeout time.Duration) (claimed []run, decided bool) {
 	// A tenant raises the timeout because its leaders pause. The other replica's samples must then
 	// count as duplicates for longer, or its requests would wait for the whole pause.
 	patience := max(gap, timeout.Milliseconds()-lease-gap)
+	if len(batch.runs) == 0 {
+		batch.runs = append(batch.runs, run{clampTime(batch.MinTime), clampTime(batch.MaxTime)})
+	}
 
-	// The verdict can change only at the edges of terms, gaps and floors.
-	spans := append(batch.spans[:0], span{from: minT})
+	// A sample from the future is judged as if it were current. Otherwise, it would wait for its time.
+	limit := now.UnixMilli() + gap
+	spans := batch.spans[:0]
+	decided = true
+	for _, r := range batch.runs {
+		r = run{min(r.From, limit), min(r.To, limit)}
+		first := len(spans)
+		spans = b.appendSpans(spans, r, patience)
+		isClaimed := false
+		for i := first; i < len(spans); i++ {
+			verdict := b.verdict(batch.Replica, spans[i].from, now, patience)
+			spans[i].verdict = verdict
+			decided = decided && verdict != undecided
+			if !isClaimed && verdict != Store && verdict != Duplicate {
+				claimed, isClaimed = addRun(claimed, run{spans[i].from, r.To}, 0), true
+			}
+		}
+	}
+	batch.spans = slices.CompactFunc(spans, func(a, b span) bool { return a.verdict == b.verdict })
+
+	newest := min(batch.runs[len(batch.runs)-1].To, limit)
+	mayRenew := len(claimed) == 0 && batch.At(newest) == Store
+	if mayRenew && b.verdict(batch.Replica, newest+renewAhead, now, patience) == undecided {
+		claimed = []run{{newest, newest}}
+	}
+	return claimed, decided
+}
+
+// appendSpans divides a run into spans without verdicts. The verdict can change only at the edges of terms,
+// gaps and floors.
+func (b *ballot) appendSpans(spans []span, r run, patience int64) []span {
+	first := len(spans)
+	spans = append(spans, span{from: r.From})
 	addEdges := func(edges ...int64) {
 		for _, t := range edges {
-			if minT < t && t <= maxT {
+			if r.From < t && t <= r.To {
 				spans = append(spans, span{from: t})
 			}
 		}
@@ -124,24 +155,11 @@ func (b *ballot) decide(batch *Batch, now time.Time, timeout time.Duration) (cla
 		v := &b.voters[i].vote
 		addEdges(v.Floor + 1)
 		for _, t := range v.Terms {
-			addEdges(t.From, t.Until+1, t.Until+gap, t.Until+patience)
+			addEdges(t.From-gap+1, t.From, t.Until+1, t.Until+gap, t.Until+patience)
 		}
 	}
-	slices.SortFunc(spans, func(a, b span) int { return cmp.Compare(a.from, b.from) })
-
-	decided = true
-	for i := range spans {
-		verdict := b.verdict(batch.Replica, spans[i].from, now, patience)
-		spans[i].verdict = verdict
-		decided = decided && verdict != undecided
-		claims = claims || verdict != Store && verdict != Duplicate
-	}
-	batch.spans = slices.CompactFunc(spans, func(a, b span) bool { return a.verdict == b.verdict })
-
-	if !claims && batch.At(maxT) == Store {
-		claims = b.verdict(batch.Replica, maxT+renewAhead, now, patience) == undecided
-	}
-	return maxT, claims, decided
+	slices.SortFunc(spans[first:], func(a, b span) int { return cmp.Compare(a.from, b.from) })
+	return spans
 }
 
 // verdict counts the votes for a replica's sample with the timestamp t.
@@ -191,7 +209,7 @@ type leaseState uint8
 const (
 	unleased  leaseState = iota // the voter can still lease it
 	inTerm                      // it is leased
-	inGap                       // it follows a term too closely
+	inGap                       // it is too close to a term
 	abstained                   // the voter will not lease it
 )
 
@@ -201,41 +219,61 @@ func (v *vote) at(replica string, t, patience int64) (holder string, _ leaseStat
 	if v.TooManyClusters || v.TenantDeleted {
 		return "", abstained
 	}
-	for i := len(v.Terms) - 1; i >= 0; i-- {
-		term, isLast := &v.Terms[i], i == len(v.Terms)-1
+	next := len(v.Terms)
+	for next > 0 && t < v.Terms[next-1].From {
+		next--
+	}
+	var before, after string // the holders of the terms that are close to t
+	if next > 0 {
+		previous, margin := &v.Terms[next-1], int64(gap)
+		if next == len(v.Terms) {
+			margin = patience
+		}
 		switch {
-		case t < term.From:
-			continue
-		case t <= term.Until:
-			return term.Replica, inTerm
-		case !isLast && t < term.Until+gap:
-			return term.Replica, inGap
-		case !isLast || t <= v.Floor:
+		case t <= previous.Until:
+			return previous.Replica, inTerm
+		case next == len(v.Terms) && t <= v.Floor:
 			return "", abstained
-		case term.Replica != replica && t < term.Until+patience:
-			return term.Replica, inGap
-		default:
-			return "", unleased
+		case t < previous.Until+margin:
+			before = previous.Replica
 		}
 	}
-	if len(v.Terms) > 0 || t <= v.Floor {
+	if next < len(v.Terms) && t+gap > v.Terms[next].From && v.Terms[next].Replica != replica {
+		after = v.Terms[next].Replica
+	}
+
+	switch {
+	case t > v.Floor && after == "" && (before == "" || before == replica):
+		return "", unleased
+	case before != "" || after != "":
+		return cmp.Or(before, after), inGap
+	default:
 		return "", abstained
 	}
-	return "", unleased
 }
 
 // admitClaim reports whether a claim should be sent now, and records it if so. It suppresses a claim
-// that a recent claim covers, so that concurrent requests share one claim.
-func (b *ballot) admitClaim(replica string, sampleTime int64, now time.Time) bool {
+// that recent claims cover, so that concurrent requests share one claim.
+func (b *ballot) admitClaim(replica string, runs []run, now time.Time) bool {
 	maps.DeleteFunc(b.claims, func(_ string, c sentClaim) bool { return now.Sub(c.at) >= claimInterval })
 	recent, ok := b.claims[replica]
-	if ok && sampleTime <= recent.sampleTime+renewAhead || !ok && len(b.claims) >= maxClaimants {
+	isNew := func(r run) bool {
+		return !slices.ContainsFunc(recent.runs, func(sent run) bool { return sent.From <= r.From && r.To <= sent.To })
+	}
+	if !slices.ContainsFunc(runs, isNew) || !ok && len(b.claims) >= maxClaimants {
 		return false
+	}
+
+	if !ok {
+		recent.at = now
+	}
+	for _, r := range runs {
+		recent.runs = addRun(recent.runs, run{r.From, r.To + renewAhead}, 0)
 	}
 	if b.claims == nil {
 		b.claims = map[string]sentClaim{}
 	}
-	b.claims[replica] = sentClaim{now, sampleTime}
+	b.claims[replica] = recent
 	return true
 }
 

@@ -2,6 +2,7 @@ package hapair
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -44,9 +45,13 @@ func (e ringElectorate) voters() (_ []ring.Member, quorum int) {
 }
 
 func (e ringElectorate) send(ctx context.Context, voter ring.Member, c claim) (vote, error) {
+	runs, err := json.Marshal(c.Runs)
+	if err != nil {
+		return vote{}, err
+	}
 	return memberrpc.Call(ctx, e.members, voter, claimMethod, url.Values{
 		"tenant": {c.Tenant}, "cluster": {c.Cluster}, "replica": {c.Replica},
-		"time": {strconv.FormatInt(c.Time, 10)}, "elected": {strconv.FormatBool(c.Elected)},
+		"runs": {string(runs)}, "elected": {strconv.FormatBool(c.Elected)},
 	})
 }
 
@@ -58,7 +63,11 @@ func parseClaim(params url.Values) (c claim, err error) {
 	}
 	// The voter keeps the names, which must not keep the whole request in memory.
 	c.Cluster, c.Replica = strings.Clone(c.Cluster), strings.Clone(c.Replica)
-	c.Time, err = strconv.ParseInt(params.Get("time"), 10, 64)
+	err = json.Unmarshal([]byte(params.Get("runs")), &c.Runs)
+	isInvalid := func(r run) bool { return r.From > r.To || r != run{clampTime(r.From), clampTime(r.To)} }
+	if len(c.Runs) > maxRuns || slices.ContainsFunc(c.Runs, isInvalid) {
+		err = errors.New("the claim has invalid time ranges")
+	}
 	return c, errors.Join(err, tenant.ValidateID(c.Tenant))
 }
 

@@ -5,14 +5,14 @@
 //
 // A voter never leases the same time twice, and any two majorities share a voter. The stored
 // samples of two replicas therefore never interleave, and trackers can cache votes without
-// invalidation. See docs/decisions/0041-ingesters-lease-sample-time-to-ha-replicas.md.
+// invalidation. A replica gets only the time in which it has samples, so another replica can fill
+// the holes. See docs/concepts/ha-leases.md.
 //
 // Timestamps of type int64 are in milliseconds since the Unix epoch.
 package hapair
 
 import (
 	"math"
-	"slices"
 	"time"
 )
 
@@ -25,13 +25,21 @@ const (
 	gap = 5_000
 	// reach is how far a term can extend beyond the voter's clock.
 	reach = lease + gap
+	// unsavedGrowth is how far the last term can grow without a disk write. After a restart, the voter
+	// must assume that it did.
+	unsavedGrowth = 15_000
+	// maxHoleAge is the age after which a hole is unlikely to be filled.
+	maxHoleAge = int64(pairRetention / time.Millisecond)
 )
 
 const (
 	// noFloor is the floor of a voter that may lease any time.
 	noFloor = math.MinInt64
 	// maxTerms limits the history of a pair, and thereby the number of replica names in it.
-	maxTerms = 16
+	maxTerms = 32
+	// maxHoles limits the holes between two terms of one replica. The terms that fill them must fit into
+	// the history too.
+	maxHoles = 10
 	// maxHistoryBytes limits the total length of these names. Names of up to 128 bytes never reach it.
 	maxHistoryBytes = maxTerms * 128
 	// maxTermsBytes is the memory of the longest list of terms.
@@ -56,12 +64,12 @@ type term struct {
 	Until   int64  `json:"until"`
 }
 
-// claim requests a lease that covers the sample timestamp Time.
+// claim requests a lease that covers the samples of a replica.
 type claim struct {
 	Source
 
 	Tenant string
-	Time   int64
+	Runs   []run // sorted
 	// Elected is true if the voters have just disagreed and the replica has won (see
 	// winsSplitVote). The voters in the minority then switch without waiting for the timeout.
 	Elected bool
@@ -84,90 +92,4 @@ func (v *vote) leader() string {
 		return ""
 	}
 	return v.Terms[len(v.Terms)-1].Replica
-}
-
-// history is a voter's record of one pair. Its methods are pure and never modify Terms in place.
-type history struct {
-	Terms []term `json:"terms"`
-	// Renewed is the time at which the last term began or grew.
-	Renewed time.Time `json:"renewed"`
-	// Elected is the time at which the current leader got its first term.
-	Elected time.Time `json:"elected"`
-	// Changes holds the election times of the most recent leaders, oldest first. It is not saved.
-	Changes []time.Time `json:"-"`
-	// Idle is true if the end of the last term is exact on disk. The term of an active pair grows
-	// without a disk write.
-	Idle bool `json:"idle,omitempty"`
-}
-
-// last returns the last term, or the zero value if there is none.
-func (h history) last() term {
-	if len(h.Terms) == 0 {
-		return term{}
-	}
-	return h.Terms[len(h.Terms)-1]
-}
-
-// apply returns the history after a claim. It leases no time up to floor.
-func (h history) apply(c claim, now time.Time, floor int64, timeout time.Duration) history {
-	// A sample from the future counts as current, so that it cannot block a failover.
-	until := min(c.Time, now.UnixMilli()) + lease
-	last := h.last()
-	if last.Replica == c.Replica {
-		return h.extend(until, now, floor)
-	}
-
-	from := floor + 1
-	if len(h.Terms) > 0 {
-		leaderFailed := now.Sub(h.Renewed) >= timeout && c.Time >= last.Until+gap
-		if !leaderFailed && !c.Elected {
-			return h
-		}
-		from = max(from, last.Until+gap)
-	}
-	if c.Elected {
-		// The old term usually ends after the claimed time. A minimal term still stops its growth.
-		until = max(until, from)
-	}
-	if until < from || until > now.UnixMilli()+reach {
-		return h
-	}
-	return history{
-		Terms: appendTerm(h.Terms, term{c.Replica, from, until}), Renewed: now,
-		Elected: now, Changes: appendBounded(h.Changes, now),
-	}
-}
-
-// extend returns the history in which the leader holds the time up to until. It leases no time up
-// to floor.
-func (h history) extend(until int64, now time.Time, floor int64) history {
-	last := h.last()
-	switch {
-	case until <= max(last.Until, floor):
-		return h
-	case last.Until < floor:
-		h.Terms = appendTerm(h.Terms, term{last.Replica, floor + 1, until})
-	default:
-		h.Terms = slices.Clone(h.Terms)
-		h.Terms[len(h.Terms)-1].Until = until
-	}
-	h.Renewed, h.Idle = now, false
-	return h
-}
-
-// appendTerm returns a new slice that ends with t. It omits the oldest terms that exceed maxTerms or
-// maxHistoryBytes.
-func appendTerm(terms []term, t term) []term {
-	from, bytes := len(terms), len(t.Replica)
-	for ; from > 0; from-- {
-		if bytes += len(terms[from-1].Replica); bytes > maxHistoryBytes {
-			break
-		}
-	}
-	return appendBounded(terms[from:], t)
-}
-
-// appendBounded returns a new slice with the last maxTerms elements of s followed by e.
-func appendBounded[E any](s []E, e E) []E {
-	return append(slices.Clip(s[max(0, len(s)+1-maxTerms):]), e)
 }

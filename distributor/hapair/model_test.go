@@ -62,7 +62,7 @@ func (s *simulation) injectFault() {
 		})
 	}
 
-	switch s.rnd.IntN(10) {
+	switch s.rnd.IntN(12) {
 	case 0:
 		restart(voter, s.upTo(time.Minute))
 	case 1:
@@ -89,6 +89,11 @@ func (s *simulation) injectFault() {
 		replica.pausedUntil = s.now.Add(s.upTo(time.Minute))
 	case 8:
 		clear(distributor.ballots) // It restarts.
+	case 9, 10: // An outage, in which one replica misses scrapes.
+		for _, r := range s.replicas {
+			r.pausedUntil = s.now.Add(time.Minute - s.upTo(10*time.Second))
+		}
+		replica.blindUntil = s.now.Add(s.upTo(time.Minute))
 	default:
 		distributor.lag = s.upTo(2 * time.Minute)
 		s.after(s.upTo(time.Minute), func() { distributor.lag = 0 })
@@ -160,7 +165,7 @@ func TestModelSurvivesReplacementOfAllVoters(t *testing.T) {
 			require.NoError(t, s.checkLiveness())
 			require.NoError(t, s.checkSafety())
 
-			// Decision 0041 states this bound for the samples that the handover costs.
+			// docs/concepts/ha-leases.md states this bound for the samples that the handover costs.
 			require.Less(t, longestGap(s.samples(simCluster, Store, time.Time{})), 80*time.Second)
 		}
 	}
@@ -189,7 +194,7 @@ func splitVote(s *simulation) {
 	voters[2].voter = nil
 	for i, name := range []string{"a", "b"} {
 		r := s.addReplica(simCluster, name, 5, 15*time.Second)
-		_, err := voters[i].voter.claim(claim{Source: r.Source, Tenant: simTenant, Time: s.now.UnixMilli()})
+		_, err := voters[i].voter.claim(claim{Source: r.Source, Tenant: simTenant, Runs: runAt(s.now)})
 		must(err)
 	}
 }
@@ -288,6 +293,70 @@ func TestModelBoundsTheLossAtFailover(t *testing.T) {
 					// A series can just miss the time without a leader on both sides.
 					require.Less(t, longestGap(series), tc.timeout-gap*time.Millisecond+2*tc.interval)
 				}
+			}
+		})
+	}
+}
+
+// outage describes what happens during 20 minutes in which no replica can write.
+type outage struct {
+	// blind holds the minutes [from, to) in which each replica does not scrape. Replica 0 is the leader.
+	blind [2][2]time.Duration
+	// restart is true if the leader loses its queue when it stops scraping.
+	restart bool
+}
+
+func (o outage) run(s *simulation, replicas []*simReplica) {
+	const length = 20 * time.Minute
+	for i, r := range replicas {
+		r.maxSamples = []int{0, 10, 100}[s.rnd.IntN(3)]
+		r.pausedUntil = s.now.Add(length + []time.Duration{0, s.upTo(time.Second), time.Minute}[s.rnd.IntN(3)])
+		s.after(o.blind[i][0]*time.Minute, func() {
+			r.blindUntil = s.now.Add((o.blind[i][1] - o.blind[i][0]) * time.Minute)
+			if o.restart && i == 0 {
+				r.queue, r.sending = nil, 0
+			}
+		})
+	}
+	s.run(length - time.Minute)
+	if s.rnd.IntN(2) == 0 {
+		for _, v := range s.voters() {
+			v.start()
+		}
+	}
+	s.run(5 * time.Minute)
+}
+
+// Each minute that one replica has scraped must be stored, whichever backlog arrives first.
+func TestModelFillsGapsFromTheOtherReplica(t *testing.T) {
+	const interval, targets = 15 * time.Second, 5
+	for name, o := range map[string]outage{
+		"no gap":              {},
+		"leader restarts":     {blind: [2][2]time.Duration{{18, 19}}, restart: true},
+		"leader has a gap":    {blind: [2][2]time.Duration{{5, 12}}},
+		"standby has a gap":   {blind: [2][2]time.Duration{1: {0, 19}}},
+		"both have one gap":   {blind: [2][2]time.Duration{{2, 8}, {10, 17}}},
+		"gap of one minute":   {blind: [2][2]time.Duration{{9, 10}}},
+		"leader is back late": {blind: [2][2]time.Duration{{3, 22}}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			for seed := range testseed.Each(t, 20) {
+				s := newSimulation(seed, simTimeout)
+				s.addDistributor()
+				s.addDistributor()
+				leader := s.addReplica(simCluster, "leader", targets, interval)
+				s.run(30 * time.Second)
+				standby := s.addReplica(simCluster, "standby", targets, interval)
+				s.run(time.Minute)
+				o.run(s, []*simReplica{leader, standby})
+				require.NoError(t, s.checkLiveness())
+				require.NoError(t, s.checkSafety())
+				require.Empty(t, s.samples(simCluster, LeaderUnknown, time.Time{}))
+
+				stored := s.samples(simCluster, Store, time.Time{})
+				require.Less(t, longestGap(stored), (lease+unsavedGrowth+gap)*time.Millisecond+2*interval)
+				scrapes := int((stored[len(stored)-1].time - stored[0].time) / interval.Milliseconds())
+				require.GreaterOrEqual(t, len(stored), (scrapes-5)*targets)
 			}
 		})
 	}

@@ -291,9 +291,9 @@ func (d *simDistributor) decide(batch *Batch) bool {
 	s := d.sim
 	b := cmp.Or(d.ballots[batch.Cluster], &ballot{})
 	d.ballots[batch.Cluster] = b
-	claimTime, claims, decided := b.decide(batch, s.now, s.timeout)
-	if claims && b.admitClaim(batch.Replica, claimTime, s.now) {
-		d.broadcast(b, claim{Source: batch.Source, Tenant: simTenant, Time: claimTime})
+	claimed, decided := b.decide(batch, s.now, s.timeout)
+	if len(claimed) > 0 && b.admitClaim(batch.Replica, claimed, s.now) {
+		d.broadcast(b, claim{Source: batch.Source, Tenant: simTenant, Runs: claimed})
 	}
 	return decided
 }
@@ -351,6 +351,10 @@ type simReplica struct {
 	down     bool
 	// pausedUntil delays the queue, but not the scrapes.
 	pausedUntil time.Time
+	// blindUntil suspends the scrapes, but keeps the queue.
+	blindUntil time.Time
+	// maxSamples limits a request, unless it is 0. The next request of a backlog follows at once.
+	maxSamples int
 
 	queue       []outcome
 	sending     int // number of samples in the current request
@@ -378,13 +382,14 @@ func (r *simReplica) step() {
 		return
 	}
 	for target, offset := range r.offsets {
-		if time.Duration(s.now.UnixNano())%r.interval == offset {
+		if time.Duration(s.now.UnixNano())%r.interval == offset && !s.now.Before(r.blindUntil) {
 			r.queue = append(r.queue, outcome{Source: r.Source, target: target, time: s.now.Add(r.skew).UnixMilli()})
 		}
 	}
 
-	if r.sending == 0 && s.now.Sub(r.sentAt) >= 5*time.Second && !s.now.Before(r.pausedUntil) {
-		r.sending, r.sentAt = len(r.queue), s.now
+	isDue := s.now.Sub(r.sentAt) >= 5*time.Second || r.maxSamples > 0 && len(r.queue) >= r.maxSamples
+	if r.sending == 0 && isDue && !s.now.Before(r.pausedUntil) {
+		r.sending, r.sentAt = min(len(r.queue), cmp.Or(r.maxSamples, len(r.queue))), s.now
 		r.distributor = cmp.Or(r.via, s.distributors[s.rnd.IntN(len(s.distributors))])
 	}
 	if r.sending == 0 {
@@ -393,6 +398,9 @@ func (r *simReplica) step() {
 
 	request := r.queue[:r.sending]
 	batch := Batch{Source: r.Source, MinTime: request[0].time, MaxTime: request[len(request)-1].time}
+	for _, o := range request {
+		batch.AddTime(o.time)
+	}
 	r.longestWait = max(r.longestWait, s.now.Sub(r.sentAt))
 	if !r.distributor.decide(&batch) {
 		return

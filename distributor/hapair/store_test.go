@@ -59,11 +59,11 @@ func TestVoterSurvivesInterruptedAppend(t *testing.T) {
 }
 
 func TestVoterKeepsFewerTermsOfLongNames(t *testing.T) {
-	for length, want := range map[int]int{128: maxTerms, MaxNameBytes: 4} {
+	for length, want := range map[int]int{128: maxTerms, MaxNameBytes: 8} {
 		v := newTestVoter(t, newMemoryStore())
 		var last vote
 		for i := range maxTerms + 1 {
-			name := strings.Repeat(string(rune('a'+i)), length)
+			name := strings.Repeat(string(rune('A'+i)), length)
 			last = v.claimAfter(simTimeout, "c", name)
 			require.Equal(t, name, last.leader())
 		}

@@ -49,18 +49,30 @@ type Batch struct {
 	// MaxTime, the batch is empty. It then claims no lease, and its verdict is Store.
 	MinTime, MaxTime int64
 
+	runs  []run // empty if the samples are one run
 	spans []span
 }
 
 // Reset prepares b for the samples of another request. It keeps the memory of b.
 func (b *Batch) Reset(s Source, minTime, maxTime int64) {
-	*b = Batch{Source: s, MinTime: minTime, MaxTime: maxTime, spans: b.spans[:0]}
+	*b = Batch{Source: s, MinTime: minTime, MaxTime: maxTime, runs: b.runs[:0], spans: b.spans[:0]}
+}
+
+// NeedsTimes reports whether the samples can have a long pause. The caller must then pass each timestamp to
+// AddTime, or the replica would also lease the time in which it has no samples.
+func (b *Batch) NeedsTimes() bool { return clampTime(b.MaxTime)-clampTime(b.MinTime) > runBreak }
+
+// AddTime records the timestamp of a sample.
+func (b *Batch) AddTime(t int64) {
+	if n := len(b.runs); n == 0 || t < b.runs[n-1].From || t > b.runs[n-1].To {
+		b.runs = addRun(b.runs, run{clampTime(t), clampTime(t)}, runBreak)
+	}
 }
 
 // Uniform reports whether all samples have the same verdict.
 func (b *Batch) Uniform() bool { return len(b.spans) == 1 }
 
-// At returns the verdict for the timestamp t, which must be between b.MinTime and b.MaxTime.
+// At returns the verdict for the timestamp t, which must belong to a sample of b.
 func (b *Batch) At(t int64) Verdict {
 	i := len(b.spans) - 1
 	for i > 0 && t < b.spans[i].from {
@@ -171,9 +183,9 @@ func (t *Tracker) decideCached(tenantID string, batches []Batch, now time.Time) 
 			continue
 		}
 
-		claimTime, claims, decided := p.decide(b, now, timeout)
-		if claims {
-			t.startClaim(p, claim{Source: b.Source, Tenant: tenantID, Time: claimTime}, now)
+		claimed, decided := p.decide(b, now, timeout)
+		if len(claimed) > 0 {
+			t.startClaim(p, claim{Source: b.Source, Tenant: tenantID, Runs: claimed}, now)
 		}
 		if !decided && err == nil {
 			changed, err = p.changed, p.undecidedError(b.Source)
@@ -185,7 +197,7 @@ func (t *Tracker) decideCached(tenantID string, batches []Batch, now time.Time) 
 
 // pairBytes returns the most memory that a trackedPair can hold. A known pair therefore never needs more.
 func pairBytes(cluster string, voters int) int64 {
-	return int64(1<<10 + len(cluster) + maxClaimants*MaxNameBytes + voters*maxTermsBytes)
+	return int64(1<<10 + len(cluster) + maxClaimants*(MaxNameBytes+maxRuns*16) + voters*maxTermsBytes)
 }
 
 // startClaim sends a claim in the background, unless a recent claim covers it. The caller must hold t.mu.
@@ -196,7 +208,7 @@ func (t *Tracker) startClaim(p *trackedPair, c claim, now time.Time) {
 	if p.rounds >= maxRounds || p.rounds > 0 && t.accounts.Available(c.Tenant, memaccount.Requests) < bytes {
 		return
 	}
-	if t.ctx.Err() != nil || !p.admitClaim(c.Replica, c.Time, now) {
+	if t.ctx.Err() != nil || !p.admitClaim(c.Replica, c.Runs, now) {
 		return
 	}
 

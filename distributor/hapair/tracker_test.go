@@ -118,7 +118,7 @@ func TestTrackerSharesClaimsBetweenRequests(t *testing.T) {
 func TestTrackerCorrectsVoterInMinority(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		tracker, e := newTestTracker(t)
-		_, err := e.byID["z"].claim(claim{Source: Source{"c", "a"}, Tenant: simTenant, Time: time.Now().UnixMilli()})
+		_, err := e.byID["z"].claim(claim{Source: Source{"c", "a"}, Tenant: simTenant, Runs: runAt(time.Now())})
 		require.NoError(t, err)
 
 		requireVerdict(t, Store, tracker, "c", "b")

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -132,11 +133,7 @@ func (v *Voter) load() error {
 	// The last term of an active pair may have grown since it was saved, but not beyond Reserved.
 	for id, record := range saved.tenants {
 		for cluster, h := range record.Pairs {
-			if !h.Idle && len(h.Terms) > 0 {
-				h = h.extend(limit, now, v.tenure.Floor)
-				h.Renewed = now // The leader could not renew its lease while the voter was down.
-				record.Pairs[cluster] = h
-			}
+			record.Pairs[cluster] = h.restore(limit, now, v.tenure.Floor)
 		}
 		v.tenants[id] = &voterTenant{tenantRecord: record, charge: v.accounts.NewCharge(id, memaccount.HAPairs)}
 		v.tenants[id].chargeRecord()
@@ -175,16 +172,17 @@ func (v *Voter) claim(c claim) (vote, error) {
 				t.charge.Force(charged)
 			}
 		}()
-		floor = max(floor, t.Floor)
+		old.Floor = t.Floor
 	}
 
 	h := old.apply(c, now, floor, timeout)
 	before, after := old.last(), h.last()
 	switch {
-	case after == before:
-	case known && after.From == before.From && !old.Idle:
+	case slices.Equal(h.Terms, old.Terms):
+	case h.grewUnsaved(old):
 		t.Pairs[c.Cluster] = h
 	default:
+		h.Bound = cmp.Or(after.Until+unsavedGrowth, 1) // 0 marks an older format.
 		if err := v.savePair(c.Tenant, t, c.Cluster, h); err != nil {
 			return vote{}, err
 		}
@@ -195,7 +193,7 @@ func (v *Voter) claim(c claim) (vote, error) {
 		v.log.Info("HA pair has a new leader", "tenant", c.Tenant, "cluster", c.Cluster, "leader", after.Replica,
 			"previous", before.Replica, "from", time.UnixMilli(after.From).UTC(), "split_vote", c.Elected)
 	}
-	return vote{Terms: h.Terms, Floor: floor}, nil
+	return vote{Terms: h.Terms, Floor: max(floor, h.Floor)}, nil
 }
 
 // renewTenure ensures that the voter may lease time at now, and returns its floor.

@@ -7,6 +7,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -45,18 +46,20 @@ func (v *testVoter) restart() {
 	require.NoError(v.t, v.load())
 }
 
+func runAt(t time.Time) []run { return []run{{t.UnixMilli(), t.UnixMilli()}} }
+
 // claimAfter advances the clock and claims the current time.
 func (v *testVoter) claimAfter(d time.Duration, cluster, replica string) vote {
 	v.t.Helper()
 	v.now = v.now.Add(d)
-	result, err := v.claim(claim{Source: Source{cluster, replica}, Tenant: simTenant, Time: v.now.UnixMilli()})
+	result, err := v.claim(claim{Source: Source{cluster, replica}, Tenant: simTenant, Runs: runAt(v.now)})
 	require.NoError(v.t, err)
 	return result
 }
 
 func TestVoterFailsOverAfterTimeout(t *testing.T) {
 	v := newTestVoter(t, newMemoryStore())
-	first := term{"a", noFloor + 1, v.now.UnixMilli() + lease}
+	first := term{"a", v.now.Add(-simTimeout).UnixMilli(), v.now.UnixMilli() + lease}
 	require.Equal(t, []term{first}, v.claimAfter(0, "c", "a").Terms)
 	require.Equal(t, []term{first}, v.claimAfter(simTimeout-time.Millisecond, "c", "b").Terms)
 
@@ -67,39 +70,79 @@ func TestVoterFailsOverAfterTimeout(t *testing.T) {
 
 func TestVoterDoesNotLeaseTheFuture(t *testing.T) {
 	v := newTestVoter(t, newMemoryStore())
-	got, err := v.claim(claim{Source: Source{"c", "a"}, Tenant: simTenant, Time: v.now.Add(time.Hour).UnixMilli()})
+	got, err := v.claim(claim{Source: Source{"c", "a"}, Tenant: simTenant, Runs: runAt(v.now.Add(time.Hour))})
 	require.NoError(t, err)
 	require.Equal(t, v.now.UnixMilli()+lease, got.Terms[0].Until)
 }
 
+// claimBacklog claims all time up to now.
+func (v *testVoter) claimBacklog(cluster, replica string) vote {
+	v.t.Helper()
+	runs := []run{{0, v.now.UnixMilli()}}
+	result, err := v.claim(claim{Source: Source{cluster, replica}, Tenant: simTenant, Runs: runs})
+	require.NoError(v.t, err)
+	return result
+}
+
 func TestVoterKeepsLeasesAcrossRestart(t *testing.T) {
 	v := newTestVoter(t, newDirStore(t))
-	idle := v.claimAfter(0, "idle", "a").Terms[0]
-	v.claimAfter(idleAfter, "active", "a")
+	idle := lastTerm(v.claimBacklog("idle", "a"))
+	v.now = v.now.Add(idleAfter)
+	v.claimBacklog("active", "a")
 	require.NoError(t, v.sweep())
-	active := v.claimAfter(time.Minute, "active", "a").Terms[0] // This extension is not written to disk.
+	active := lastTerm(v.claimAfter(10*time.Second, "active", "a")) // This extension is not written to disk.
 
 	v.now = v.now.Add(time.Hour)
 	v.restart()
 	require.Len(t, v.claimAfter(0, "active", "b").Terms, 1, "the leader must get time to reconnect")
-	from := v.claimAfter(simTimeout, "active", "b").Terms[1].From
+	v.now = v.now.Add(simTimeout)
+	from := lastTerm(v.claimBacklog("active", "b")).From
 	require.GreaterOrEqual(t, from, active.Until+gap)
 	require.Less(t, from, active.Until+30_000, "the standby must be able to deliver its backlog")
-	require.Equal(t, idle.Until+gap, v.claimAfter(0, "idle", "b").Terms[1].From)
+	require.Equal(t, idle.Until+gap, lastTerm(v.claimBacklog("idle", "b")).From)
 }
+
+// The old format has no record of removed terms, and does not bound the growth of the last term.
+func TestVoterReadsLeasesOfFormatLevel3(t *testing.T) {
+	s := newDirStore(t)
+	v := newTestVoter(t, s)
+	reserved := v.now.UnixMilli()
+	require.NoError(t, s.saveTenure(tenure{Floor: noFloor, Reserved: reserved}))
+	require.NoError(t, os.WriteFile(filepath.Join(s.dir, tenantPrefix+simTenant),
+		[]byte(`{"pairs":{"c":{"terms":[{"replica":"a","from":60000,"until":70000}]}},"floor":0}`), 0o644))
+	v.restart()
+	got := v.claimBacklog("c", "b")
+	require.Equal(t, vote{Terms: []term{{"a", 60000, reserved}}, Floor: 59999}, got)
+}
+
+func TestVoterClosesTheShortestHoles(t *testing.T) {
+	v := newTestVoter(t, newMemoryStore())
+	first := lastTerm(v.claimAfter(0, "c", "a"))
+	v.claimAfter(time.Hour, "c", "a")
+	var got vote
+	for range 2 * maxTerms {
+		got = v.claimAfter(time.Minute, "c", "a")
+	}
+	require.Len(t, got.Terms, maxHoles+1)
+	require.Equal(t, first, got.Terms[0])
+	require.EqualValues(t, noFloor, got.Floor)
+}
+
+func lastTerm(v vote) term { return history{Terms: v.Terms}.last() }
 
 func TestVoterWithCorruptFileDoesNotLeaseOldTime(t *testing.T) {
 	for _, name := range []string{tenureFile, tenantPrefix + simTenant} {
 		s := newDirStore(t)
 		v := newTestVoter(t, s)
 		v.claimAfter(0, "c", "a")
-		until := v.claimAfter(time.Minute, "c", "a").Terms[0].Until
+		until := lastTerm(v.claimAfter(time.Minute, "c", "a")).Until
 		require.NoError(t, os.WriteFile(filepath.Join(s.dir, name), nil, 0o644))
 
 		v.restart()
-		terms := v.claimAfter(time.Minute, "c", "b").Terms
-		require.Equal(t, "b", terms[len(terms)-1].Replica, name)
-		require.GreaterOrEqual(t, terms[len(terms)-1].From, until+gap, name)
+		v.now = v.now.Add(time.Minute)
+		terms := v.claimBacklog("c", "b").Terms
+		first := slices.IndexFunc(terms, func(t term) bool { return t.Replica == "b" })
+		require.GreaterOrEqual(t, terms[first].From, until+gap, name)
 	}
 }
 
@@ -109,10 +152,10 @@ func TestVoterGrantsNothingThatItCannotSave(t *testing.T) {
 	v.claimAfter(0, "other", "a")
 
 	s.err = errors.New("disk full")
-	_, err := v.claim(claim{Source: Source{"c", "a"}, Tenant: simTenant, Time: v.now.UnixMilli()})
+	_, err := v.claim(claim{Source: Source{"c", "a"}, Tenant: simTenant, Runs: runAt(v.now)})
 	require.ErrorIs(t, err, s.err)
 	v.now = v.now.Add(time.Minute)
-	_, err = v.claim(claim{Source: Source{"other", "a"}, Tenant: simTenant, Time: v.now.UnixMilli()})
+	_, err = v.claim(claim{Source: Source{"other", "a"}, Tenant: simTenant, Runs: runAt(v.now)})
 	require.ErrorIs(t, err, s.err)
 	require.Equal(t, 2.0, testutil.ToFloat64(v.saveFailures))
 
@@ -139,7 +182,7 @@ func TestVoterBoundsItsState(t *testing.T) {
 	require.NoError(t, v.sweep())
 	v.restart()
 	require.Empty(t, v.status(simTenant))
-	require.Greater(t, v.claimAfter(0, "first", "b").Terms[0].From, last.Terms[maxTerms-1].Until+gap)
+	require.Greater(t, v.claimBacklog("first", "b").Terms[0].From, last.Terms[maxTerms-1].Until+gap)
 
 	v.now = v.now.Add(2 * floorRetention)
 	require.NoError(t, v.sweep())
@@ -164,9 +207,9 @@ func TestVoterRemovesPairsOfDeletedTenant(t *testing.T) {
 
 func TestParseClaimRejectsInvalidParameters(t *testing.T) {
 	for key, value := range map[string]string{
-		"tenant": "../t", "cluster": "", "replica": strings.Repeat("r", MaxNameBytes+1), "time": "now",
+		"tenant": "../t", "cluster": "", "replica": strings.Repeat("r", MaxNameBytes+1), "runs": `[{"from":2,"to":1}]`,
 	} {
-		params := url.Values{"tenant": {"t"}, "cluster": {"c"}, "replica": {"r"}, "time": {"1"}}
+		params := url.Values{"tenant": {"t"}, "cluster": {"c"}, "replica": {"r"}, "runs": {`[{"from":1,"to":2}]`}}
 		_, err := parseClaim(params)
 		require.NoError(t, err)
 		params.Set(key, value)
@@ -199,7 +242,7 @@ func exhaust(a *memaccount.Accounts) (release func()) {
 func TestVoterChargesPairs(t *testing.T) {
 	v := newTestVoter(t, newDirStore(t))
 	add := func(tenantID string) error {
-		_, err := v.claim(claim{Source: Source{"new", "a"}, Tenant: tenantID, Time: v.now.UnixMilli()})
+		_, err := v.claim(claim{Source: Source{"new", "a"}, Tenant: tenantID, Runs: runAt(v.now)})
 		return err
 	}
 	v.claimAfter(0, "known", "a")
