@@ -210,9 +210,9 @@ type tenantState struct {
 	writeStatus writestatus.Tracker // of client requests
 	metrics     *metrics
 
-	rateLimit, seriesLimit, deltas limitHits
-	warnings                       sync.Map // *limitHits by the reason of a warning
-	flood                          floodGuard
+	rateLimit, seriesLimit limitHits
+	warnings               sync.Map // *limitHits by the reason of a warning
+	flood                  floodGuard
 }
 
 // Close implements tenantcache.Cache.

@@ -101,17 +101,12 @@ func (d *Distributor) recordDiscarded(t *tenantState, discarded []Rejection) {
 	t.rejections.record(discarded, now)
 	for _, f := range discarded {
 		d.metrics.discarded.WithLabelValues(t.id, string(f.Reason)).Add(float64(f.Samples))
-		switch f.Reason { // The other reasons are only counted.
-		case ingesterapi.ReasonSeriesLimit, ingesterapi.ReasonPerMetricSeriesLimit:
-			if unlogged, due := t.seriesLimit.add(f.Samples, now); due {
-				d.log.Warn("samples discarded by the series limit", "tenant", t.id, "samples", unlogged,
-					"example", shorten(f.Example, maxKeptExample))
-			}
-		case ingesterapi.ReasonDeltaTemporality: // Some OpenTelemetry SDKs do not show a partial success.
-			if unlogged, due := t.deltas.add(f.Samples, now); due {
-				d.log.Warn("deltas discarded because start_timestamps is disabled", "tenant", t.id, "samples", unlogged,
-					"example", shorten(f.Example, maxKeptExample))
-			}
+		if f.Reason != ingesterapi.ReasonSeriesLimit && f.Reason != ingesterapi.ReasonPerMetricSeriesLimit {
+			continue
+		}
+		if unlogged, due := t.seriesLimit.add(f.Samples, now); due {
+			d.log.Warn("samples discarded by the series limit", "tenant", t.id, "samples", unlogged,
+				"example", shorten(f.Example, maxKeptExample))
 		}
 	}
 }

@@ -303,7 +303,6 @@ func (r *request) pushBatch(
 ) error {
 	res.Reset()
 	b.InOrderOnly = r.fromRules
-	b.RequiresStartTimestamps = r.Batch.RequiresStartTimestamps // b may be the retry batch.
 	b.HasOrigins = r.Batch.HasOrigins
 	if err := r.d.pusher.Push(ctx, r.tenant.id, b, res); err != nil {
 		// The client did not cancel the request. Clients do not retry on the status of a

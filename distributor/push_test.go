@@ -2,7 +2,6 @@ package distributor
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net/http"
 	"strings"
@@ -15,7 +14,6 @@ import (
 	writev2 "github.com/prometheus/prometheus/prompb/io/prometheus/write/v2"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/distributor/remotewrite"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
@@ -298,29 +296,4 @@ func TestExemplarWithoutSeriesIsRejectedInRemoteWrite2(t *testing.T) {
 
 	limits.exemplars = 0
 	require.Equal(t, http.StatusNoContent, post(t, d, toFormat2(request)).Code, "exemplar storage is disabled")
-}
-
-// The requirement must reach the retry with labels, and must not leak into the next request.
-func TestRequiresStartTimestampsIsKeptOnRetry(t *testing.T) {
-	var required []bool
-	d, _ := newTestDistributor(t, pusherFunc(
-		func(ctx context.Context, id string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
-			required = append(required, b.RequiresStartTimestamps)
-			if b.Series[0].Ref != 0 {
-				r.TSDBEpoch, r.Stale = 7, []int{0}
-				return nil
-			}
-			return acceptAll(ctx, id, b, r)
-		}), permissiveLimits())
-	for _, deltas := range []bool{true, true, false} {
-		_, err := d.Write(t.Context(), "t", "test", func(r *remotewrite.Request) error {
-			if deltas {
-				r.Batch.RequiresStartTimestamps = true
-			}
-			span, err := remotewrite.CopyToBuf(r, remotewrite.AppendLabel(nil, "__name__", "m"))
-			return errors.Join(err, r.AddFloat(ingesterapi.Float{T: time.Now().UnixMilli()}), r.EndSeries(span))
-		})
-		require.NoError(t, err)
-	}
-	require.Equal(t, []bool{true, true, true, false, false}, required)
 }

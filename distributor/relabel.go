@@ -7,6 +7,7 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/model/relabel"
 
+	"github.com/duramendb/duramen/internal/delta"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
@@ -83,6 +84,9 @@ func (r *request) relabel(ls []labels.Label, limits labelLimits) (preparedSeries
 		return preparedSeries{labels: ls}, nil
 	}
 	b.Del(tenantLabel)
+	if delta.Is(received) { // Without the label, rate would be wrong.
+		b.Set(delta.Label, delta.Value)
+	}
 	if s.keepLabel != "" {
 		b.Set(s.keepLabel, received.Get(s.keepLabel))
 	}

@@ -3,7 +3,6 @@ package distributor
 import (
 	"bytes"
 	"io"
-	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -151,20 +150,6 @@ func TestWriteHTTPRejectsWrongTimeUnit(t *testing.T) {
 	require.Regexp(t, `too_far_in_future: .* send timestamps in milliseconds`, explain(now.UnixMicro()))
 	require.Contains(t, explain(now.Add(time.Hour).UnixMilli()), "creation_grace_period")
 	require.Empty(t, explain(time.Date(1971, 1, 1, 0, 0, 0, 0, time.UTC).UnixMilli()))
-}
-
-func TestDiscardedDeltasAreLoggedOnce(t *testing.T) {
-	var log bytes.Buffer
-	d, _ := newTestDistributor(t, pusherFunc(acceptAll), permissiveLimits())
-	d.log = slog.New(slog.NewTextHandler(&log, nil))
-	for range 3 {
-		_, err := upload(d, "", nil, func(_ Input, r *remotewrite.Request) error {
-			r.Reject(ingesterapi.ReasonDeltaTemporality, 1, "example")
-			return nil
-		})
-		require.NoError(t, err)
-	}
-	require.Equal(t, 1, strings.Count(log.String(), "deltas discarded"))
 }
 
 func FuzzDecodeContent(f *testing.F) {

@@ -32,7 +32,6 @@ const truncationWait = time.Second
 // success. Errors include:
 //   - errkind.Unavailable if the ingester is starting, stopping or out of disk space, or if a write
 //     to the tenant's WAL has failed, or if old samples must wait for the deletion of local blocks.
-//     The same applies if the batch requires start timestamps and the TSDB does not store them.
 //   - errkind.Invalid if the tenant ID is invalid, or if the batch alone exceeds the limit on local
 //     blocks.
 //   - errkind.Gone if the tenant is marked for deletion.
@@ -65,7 +64,7 @@ func (i *Ingester) push(
 	// Track the write only from here on, because starting, stopping and draining are not faults.
 	write := i.writes.Begin()
 	defer func() {
-		if errors.Is(err, errSwitchingST) || errors.Is(err, errRequiresST) {
+		if errors.Is(err, errSwitchingST) {
 			write.Pause() // One tenant's limit is not a fault of this ingester.
 			return
 		}
@@ -123,9 +122,6 @@ func (i *Ingester) pushTo(ctx context.Context, t *tenantDB, b *ingesterapi.Batch
 
 	if t.empty.Load() != nil { // Queriers must call this ingester again before the write is acknowledged.
 		i.tenants.setEmpty(t, nil)
-	}
-	if b.RequiresStartTimestamps && !inst.storesST {
-		return unavailable(errRequiresST, time.Second)
 	}
 	if n := t.metadata.Put(b.Metadata, i.limits.MaxMetadata(t.id), i.now()); n > 0 {
 		i.metrics.metadataDropped.Add(float64(n))

@@ -11,6 +11,7 @@ import (
 	"github.com/prometheus/prometheus/storage"
 
 	"github.com/duramendb/duramen/ingester/writers"
+	"github.com/duramendb/duramen/internal/delta"
 	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
@@ -72,8 +73,13 @@ func (w *writerWatch) NumSeries() int { return int(w.inst.db.Head().NumSeries())
 // MinTime implements origins.Head.
 func (w *writerWatch) MinTime() int64 { return w.inst.db.Head().MinTime() }
 
-// MetricName implements writers.Head.
-func (w *writerWatch) MetricName(ref uint64) string { return w.Labels(ref).Get(model.MetricNameLabel) }
+// MetricName implements writers.Head. It hides the name of deltas, which may decrease although they end in _total.
+func (w *writerWatch) MetricName(ref uint64) string {
+	if lset := w.Labels(ref); !delta.Is(lset) {
+		return lset.Get(model.MetricNameLabel)
+	}
+	return ""
+}
 
 // Labels returns the labels of a series. They are empty if the series has left the head.
 func (w *writerWatch) Labels(ref uint64) labels.Labels { return w.readLabels(ref, &w.builder) }

@@ -3,14 +3,12 @@ package ingester
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"time"
 
 	"github.com/duramendb/duramen/internal/fsutil"
-	"github.com/duramendb/duramen/internal/health"
 )
 
 const (
@@ -19,18 +17,12 @@ const (
 	startTimestampsFile = "start_timestamps"
 	// disabledSTFile replaces startTimestampsFile after a change to false, until the head is flushed.
 	disabledSTFile = "start_timestamps.disabled"
-	// disabledSTWarning is how long CheckStartTimestamps warns after a change.
-	disabledSTWarning = time.Hour
 	// disableSTRetry is the delay after a failure of flushStartTimestamps. Each attempt interrupts writes and reads,
 	// whereas storing start timestamps for longer does no harm.
 	disableSTRetry = 10 * time.Minute
 )
 
-var (
-	errSwitchingST = errors.New("tenant's TSDB is being reopened because the limit start_timestamps has changed")
-	errRequiresST  = errors.New("deltas require the limit start_timestamps, which is not enabled for the tenant " +
-		"on this ingester; if the error persists, check that all processes have the same overrides file")
-)
+var errSwitchingST = errors.New("tenant's TSDB is being reopened because the limit start_timestamps has changed")
 
 // applyStartTimestamps reopens the tenant's TSDB if the limit start_timestamps has changed, because
 // Prometheus cannot change the encodings of an open TSDB. It waits briefly for the reopening, so
@@ -97,36 +89,10 @@ func (t *tenantDB) trackStartTimestamps(enabled bool) {
 			err = fsutil.WriteFile(name, nil)
 		}
 	} else if err = os.Rename(name, filepath.Join(t.dir, disabledSTFile)); err == nil {
-		t.disabledSTAt.Store(t.ing.now().UnixMilli())
 		t.ing.log.Warn("limit start_timestamps was disabled, so new samples lose their start timestamps",
 			"tenant", t.id)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		t.ing.log.Warn("recording the limit start_timestamps failed", "tenant", t.id, "err", err)
 	}
-}
-
-// CheckStartTimestamps is the health check that warns after the limit start_timestamps was disabled for a
-// tenant. It records such a change in the tenant's directory. It does not name the tenants, because every tenant
-// can see the result.
-func (i *Ingester) CheckStartTimestamps() error {
-	// Only a write reopens the TSDB after a change, and an idle tenant has none.
-	for inst := range i.tenants.openInstances() {
-		if inst.storesST {
-			inst.tenant.trackStartTimestamps(i.limits.StartTimestamps(inst.tenant.id))
-		}
-	}
-
-	affected := 0
-	for _, t := range i.tenants.all() {
-		recent := i.now().Sub(time.UnixMilli(t.disabledSTAt.Load())) <= disabledSTWarning
-		if recent && !i.limits.StartTimestamps(t.id) {
-			affected++
-		}
-	}
-	if affected == 0 {
-		return nil
-	}
-	return health.AsWarning(fmt.Errorf("the limit start_timestamps was disabled, so rate and increase over new "+
-		"deltas from remote write are wrong (affected tenants: %d); search the log for start_timestamps", affected))
 }

@@ -18,9 +18,7 @@ import (
 	"github.com/prometheus/prometheus/tsdb/tsdbutil"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/test/faketime"
 )
 
 // batchWithStartTimestamps returns a batch with floats, both kinds of histograms and a stale
@@ -185,7 +183,6 @@ func TestTogglingStartTimestampsLosesNoSamples(t *testing.T) {
 	for i, enabled := range []bool{true, false, true} {
 		f.limits.startTimestamps.Store(enabled)
 		f.restart()
-		_ = f.CheckStartTimestamps() // It records the change before the TSDB is flushed.
 		f.kill()
 		if i > 0 {
 			f.requireStarts(want, fmt.Sprint("before write ", i))
@@ -269,7 +266,6 @@ func TestChangingStartTimestampsReopensTSDB(t *testing.T) {
 	for i, enabled := range []bool{false, true, false, true} {
 		f.limits.startTimestamps.Store(enabled)
 		b, starts := batchWithStartTimestamps(ms(testStart.Add(time.Duration(i-30) * time.Minute)))
-		b.RequiresStartTimestamps = enabled
 		f.pushAfterChange(b)
 		addStarts(want, starts, enabled)
 		retry(i + 1)
@@ -278,57 +274,4 @@ func TestChangingStartTimestampsReopensTSDB(t *testing.T) {
 	f.kill()
 	retry(4)
 	f.requireStarts(want, "after a kill")
-}
-
-// A batch that requires start timestamps must be rejected as a whole while the limit is disabled.
-// The rejections concern one tenant, so they must not fail the ingester's health check.
-func TestRequiredStartTimestampsAreNeverDropped(t *testing.T) {
-	f := newFixture(t)
-	b, _ := batchWithStartTimestamps(ms(testStart.Add(-time.Hour)))
-	f.push(new(batch).floats(named("plain"), 1, ms(testStart)))
-	b.RequiresStartTimestamps = true
-
-	faketime.Test(t, func(t *testing.T) {
-		for range 300 {
-			err := f.Push(t.Context(), "a", &b.Batch, new(ingesterapi.PushResult))
-			require.ErrorIs(t, err, errRequiresST)
-			require.Equal(t, errkind.Unavailable, errkind.Of(err))
-			require.NoError(t, f.CheckWrites())
-			time.Sleep(time.Second)
-		}
-	})
-	stored, _ := f.readStarts()
-	require.Len(t, stored, 1)
-}
-
-func TestDisablingStartTimestampsIsReported(t *testing.T) {
-	for name, apply := range map[string]func(*fixture){
-		"without a write": func(f *fixture) { f.limits.startTimestamps.Store(false) },
-		"with a restart": func(f *fixture) {
-			f.stop()
-			f.limits.startTimestamps.Store(false)
-			f.start()
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			f := newStoppedFixture(t)
-			f.limits.startTimestamps.Store(true)
-			f.start()
-			b, _ := batchWithStartTimestamps(ms(testStart.Add(-time.Minute)))
-			f.push(b)
-			require.NoError(t, f.CheckStartTimestamps())
-
-			apply(f)
-			require.ErrorContains(t, f.CheckStartTimestamps(), "start_timestamps was disabled")
-			f.limits.startTimestamps.Store(true)
-			require.NoError(t, f.CheckStartTimestamps(), "the limit is enabled again")
-			f.limits.startTimestamps.Store(false)
-			require.Error(t, f.CheckStartTimestamps())
-
-			f.clock.advance(time.Hour + time.Second)
-			require.NoError(t, f.CheckStartTimestamps())
-			f.kill()
-			require.NoError(t, f.CheckStartTimestamps(), "a change is reported only once")
-		})
-	}
 }

@@ -79,8 +79,6 @@ type tenantDB struct {
 	// switchingST is set while the TSDB is reopened to apply the limit start_timestamps, until the
 	// first attempt has ended.
 	switchingST atomic.Bool
-	// disabledSTAt is when trackStartTimestamps last found that the limit was disabled, in milliseconds.
-	disabledSTAt atomic.Int64
 	// disableSTFailedAt is when flushStartTimestamps last failed, in milliseconds.
 	disableSTFailedAt atomic.Int64
 	// empty is the tenant's coverage while the ingester has none of its samples, and nil otherwise. It

@@ -175,7 +175,7 @@ func (v *Values) RegisterFlags(f *flag.FlagSet) {
 			"full, new exemplars replace the oldest and are not rejected. Must be at most 10,000,000.")
 	f.BoolVar(&v.StartTimestamps, "limits.start-timestamps", false,
 		"Store the start timestamps of samples and use them in PromQL functions such as rate, like the Prometheus "+
-			"features st-storage and use-start-timestamps. Deltas require this setting. The tenant's queries become "+
+			"features st-storage and use-start-timestamps. OTLP deltas do not need it. The tenant's queries become "+
 			"slower. Prometheus before 3.14 and other tools may be unable to read the tenant's WAL and blocks.")
 	v.registerOTLPFlags(f)
 	f.BoolVar(&v.InfluxValueSuffix, "limits.influx-value-suffix", false,

@@ -162,6 +162,9 @@ func (c *conversion) prepare(rm pmetric.ResourceMetrics, f *filter) error {
 	if err := c.exportTargetLabels(attributes, c.points[c.current:]); err != nil {
 		return err
 	}
+	if err := c.markDeltas(c.points[c.current:]); err != nil {
+		return err
+	}
 	return c.promoteHALabels(attributes, c.points[c.current:])
 }
 
@@ -198,6 +201,9 @@ func (c *conversion) addPointSample(s *remotewrite.Sample) error {
 	number, p := c.current, &c.points[c.current]
 	c.appended++
 	isLast := c.appended == p.samples
+	if p.isDelta && !c.settings.storesStartTimestamps { // Several writers of deltas are not a fault.
+		s.ST = 0
+	}
 
 	// The sum, the count and the last bucket or quantile cover all metric names of a point.
 	if !p.rejected && (c.appended <= 2 || isLast) {

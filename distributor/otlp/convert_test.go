@@ -21,7 +21,6 @@ import (
 	"github.com/duramendb/duramen/distributor"
 	"github.com/duramendb/duramen/distributor/protocost"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/otlptest"
 	"github.com/duramendb/duramen/test/requesttest"
@@ -34,7 +33,7 @@ var now = time.UnixMilli(1_000_000_000)
 type limits struct {
 	strategy     string
 	promoted     []string
-	nhcb, deltas bool
+	nhcb, starts bool
 	change       func(*tenant.Values)
 }
 
@@ -43,7 +42,7 @@ func (l limits) settings() *settings {
 	v.OTLPTranslationStrategy = l.strategy
 	v.OTLPPromoteResourceAttributes = tenant.NameList(strings.Join(l.promoted, ","))
 	v.OTLPConvertHistogramsToNHCB = l.nhcb
-	v.StartTimestamps = l.deltas
+	v.StartTimestamps = l.starts
 	if l.change != nil {
 		l.change(&v)
 	}
@@ -52,7 +51,7 @@ func (l limits) settings() *settings {
 
 var (
 	defaults   = limits{strategy: "UnderscoreEscapingWithSuffixes"}
-	withDeltas = limits{strategy: defaults.strategy, deltas: true}
+	withStarts = limits{strategy: defaults.strategy, starts: true}
 )
 
 func convertBody(body []byte, isJSON bool, l limits) (*requesttest.Request, error) {
@@ -93,10 +92,9 @@ func TestConvertsNamesExemplarsAndMetadata(t *testing.T) {
 		`metadata target_info type=2 help="Target metadata" unit=""`,
 	}, r.Lines(t))
 
-	r = mustConvert(t, metrics, limits{strategy: "NoTranslation", promoted: []string{"k8s.pod"}, deltas: true})
+	r = mustConvert(t, metrics, limits{strategy: "NoTranslation", promoted: []string{"k8s.pod"}, starts: true})
 	require.Equal(t, `{__name__="sent.data", instance="1", job="s", "k8s.pod"="p"} 5 @999999000..1000000000`,
 		r.Lines(t)[0])
-	require.False(t, r.Batch.RequiresStartTimestamps, "cumulative points are correct without start timestamps")
 }
 
 func TestDeltas(t *testing.T) {
@@ -107,21 +105,24 @@ func TestDeltas(t *testing.T) {
 	otlptest.AddDelta(list, "unknown", time.Unix(0, 0), now, 3)
 	otlptest.AddDelta(list, "reversed", now.Add(time.Second), now, 4)
 
-	r := mustConvert(t, metrics, withDeltas)
+	r := mustConvert(t, metrics, withStarts)
+	const marked = `_total", __temporality__="delta"} `
 	require.Equal(t, []string{
-		`{__name__="a_total"} 1 @999999000..1000000000`, `{__name__="instant_total"} 2 @999999999..1000000000`,
-		`{__name__="unknown_total"} 3 @999999999..1000000000`, `{__name__="reversed_total"} 4 @999999999..1000000000`,
+		`{__name__="a` + marked + "1 @999999000..1000000000",
+		`{__name__="instant` + marked + "2 @999999999..1000000000",
+		`{__name__="unknown` + marked + "3 @999999999..1000000000",
+		`{__name__="reversed` + marked + "4 @999999999..1000000000",
 	}, r.Lines(t)[:4])
 	require.Len(t, r.Batch.Floats, 4)
-	require.True(t, r.Batch.RequiresStartTimestamps)
 	require.Empty(t, r.Skipped)
 
-	r = mustConvert(t, metrics, defaults)
-	require.Empty(t, r.Lines(t))
-	require.False(t, r.Batch.RequiresStartTimestamps)
-	require.Equal(t, ingesterapi.ReasonDeltaTemporality, r.Skipped[0].Reason)
-	require.Equal(t, 4, r.Skipped[0].Samples)
-	require.Contains(t, r.Skipped[0].Example, "start_timestamps")
+	l := defaults
+	l.change = func(v *tenant.Values) { v.OTLPLabelNamePreserveMultipleUnderscores = false }
+	for _, l := range []limits{defaults, l} {
+		r = mustConvert(t, metrics, l)
+		require.Equal(t, `{__name__="a`+marked+"1 @1000000000", r.Lines(t)[0])
+		require.Empty(t, r.Skipped)
+	}
 }
 
 func TestBadPointDoesNotAffectOthers(t *testing.T) {
@@ -182,7 +183,7 @@ func TestBadMetricDoesNotAffectOthers(t *testing.T) {
 	list.AppendEmpty().SetName("no.type")
 	otlptest.AddDelta(list, "bad.exemplar", now.Add(-time.Second), now, 1).Exemplars().AppendEmpty()
 
-	r := mustConvert(t, metrics, withDeltas)
+	r := mustConvert(t, metrics, withStarts)
 	require.Equal(t, `{__name__="bad_exemplar_total"} 1 @999999000..1000000000`, r.Lines(t)[0])
 	require.Len(t, r.Batch.Series, 1)
 	require.Equal(t, 5, r.Skipped[0].Samples)

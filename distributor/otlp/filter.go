@@ -74,7 +74,6 @@ func (f *filter) resource(rm pmetric.ResourceMetrics) bool {
 			found := f.checkPoint(p, isDelta)
 			if found.reason == "" {
 				oldest, newest = min(oldest, p.Timestamp()), max(newest, p.Timestamp())
-				f.request.Batch.RequiresStartTimestamps = f.request.Batch.RequiresStartTimestamps || isDelta
 			}
 			return found
 		}
@@ -175,9 +174,6 @@ func (f *filter) checkMetric(m pmetric.Metric) (_ problem, isDelta bool) {
 	isDelta = temporality == pmetric.AggregationTemporalityDelta
 
 	switch {
-	case isDelta && !f.settings.AllowDeltaTemporality:
-		return problem{ingesterapi.ReasonDeltaTemporality, "delta temporality requires the limit start_timestamps; " +
-			"send cumulative temporality, or enable the limit for this tenant"}, true
 	case !isDelta && temporality != pmetric.AggregationTemporalityCumulative:
 		return invalid("the aggregation temporality is not set"), false
 	case len(m.Name())+len(m.Unit()) > maxTextBytes:
@@ -204,7 +200,7 @@ func (f *filter) checkPoint(p dataPoint, isDelta bool) problem {
 		return problem{ingesterapi.ReasonTooFarInFuture, fmt.Sprintf("the latest timestamp that creation_grace_period "+
 			"allows is %s; %s", f.latest.AsTime().Format(time.RFC3339), tenant.RaiseHint)}
 	case isDelta && (start < millisecond || start/millisecond >= end/millisecond):
-		// Without a start timestamp before the timestamp, PromQL would treat the value as cumulative.
+		// Without a start timestamp before the timestamp, Prometheus would read a stored delta as cumulative.
 		// The fraction of a millisecond stays, because it distinguishes the point from others.
 		p.SetStartTimestamp((end/millisecond-1)*millisecond + start%millisecond)
 	}

@@ -6,6 +6,8 @@ import (
 	"github.com/prometheus/common/model"
 	"go.opentelemetry.io/collector/pdata/pcommon"
 	"go.opentelemetry.io/collector/pdata/pmetric"
+
+	"github.com/duramendb/duramen/internal/delta"
 )
 
 // Prometheus' converter omits some parts of the identity of a stream. The functions in this file move these parts
@@ -71,6 +73,22 @@ func (c *conversion) exportTargetLabels(resource pcommon.Map, points []point) er
 			attributes.Remove(name)
 			attributes.PutStr(model.ExportedLabelPrefix+name, own)
 		}
+	}
+	return nil
+}
+
+// markDeltas adds the label with which queries recognize deltas.
+func (c *conversion) markDeltas(points []point) error {
+	for i := range points {
+		if !points[i].isDelta {
+			continue
+		}
+		attributes := points[i].attributes
+		if err := c.request.Charge((attributes.Len() + 1) * smallBytes); err != nil {
+			return err
+		}
+		attributes.EnsureCapacity(attributes.Len() + 1)
+		attributes.PutStr(delta.Label, delta.Value)
 	}
 	return nil
 }

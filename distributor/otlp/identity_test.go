@@ -182,7 +182,7 @@ func TestEqualDeltasInOneMillisecondAreReported(t *testing.T) {
 	for i := range time.Duration(5) {
 		otlptest.AddDelta(list, "d", now.Add(i), now.Add(i+1), 1)
 	}
-	r, s := convertWith(t, metrics, withDeltas)
+	r, s := convertWith(t, metrics, withStarts)
 	require.Len(t, r.Batch.Floats, 1)
 	require.Equal(t, 4, s.rejectedPoints(nil))
 }

@@ -55,7 +55,7 @@ func (c *conversion) listMetric(m pmetric.Metric, scopeHash uint64) {
 		p := point{attributes: attributes, owner: owner, samples: int32(n), isDelta: isDelta}
 		switch { // A cumulative point with an equal value is redundant, and ingesters reject any other value.
 		case isDelta:
-			p.instant = uint64(start%millisecond<<32 | end%millisecond)
+			p.instant = ingesterapi.MixHashes(uint64(end-start), uint64(end%millisecond))
 		case isGauge:
 			p.instant = uint64(end % millisecond)
 		}

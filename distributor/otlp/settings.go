@@ -15,7 +15,7 @@ import (
 // distributor.Limits.
 type Limits interface {
 	OTLP(tenantID string) tenant.OTLPSettings
-	// StartTimestamps reports whether start timestamps are stored, which deltas require.
+	// StartTimestamps reports whether start timestamps are stored.
 	StartTimestamps(tenantID string) bool
 	HALabels(tenantID string) (cluster, replica string)
 	MaxLabelNamesPerSeries(tenantID string) int
@@ -28,6 +28,7 @@ type Limits interface {
 type settings struct {
 	prometheusremotewrite.Settings
 
+	storesStartTimestamps      bool
 	deriveInstance             bool
 	droppedAttributes          []string
 	clusterLabel, replicaLabel string
@@ -50,16 +51,17 @@ func settingsOf(limits Limits, tenantID string) *settings {
 			KeepIdentifyingResourceAttributes:    o.KeepIdentifyingResourceAttributes,
 			PromoteScopeMetadata:                 o.PromoteScopeMetadata,
 			ConvertHistogramsToNHCB:              o.ConvertHistogramsToNHCB,
-			AllowDeltaTemporality:                limits.StartTimestamps(tenantID),
+			AllowDeltaTemporality:                true,
 			LabelNameUnderscoreSanitization:      o.LabelNameUnderscoreSanitization,
 			LabelNamePreserveMultipleUnderscores: o.LabelNamePreserveMultipleUnderscores,
 		},
-		deriveInstance:    o.DeriveInstance,
-		droppedAttributes: o.DropResourceAttributes,
-		maxLabels:         cmp.Or(limits.MaxLabelNamesPerSeries(tenantID), math.MaxInt),
-		maxLabelBytes:     cmp.Or(limits.MaxLabelBytesPerSeries(tenantID), math.MaxInt),
-		maxNameLength:     cmp.Or(limits.MaxLabelNameLength(tenantID), math.MaxInt),
-		maxValueLength:    cmp.Or(limits.MaxLabelValueLength(tenantID), math.MaxInt),
+		storesStartTimestamps: limits.StartTimestamps(tenantID),
+		deriveInstance:        o.DeriveInstance,
+		droppedAttributes:     o.DropResourceAttributes,
+		maxLabels:             cmp.Or(limits.MaxLabelNamesPerSeries(tenantID), math.MaxInt),
+		maxLabelBytes:         cmp.Or(limits.MaxLabelBytesPerSeries(tenantID), math.MaxInt),
+		maxNameLength:         cmp.Or(limits.MaxLabelNameLength(tenantID), math.MaxInt),
+		maxValueLength:        cmp.Or(limits.MaxLabelValueLength(tenantID), math.MaxInt),
 	}
 	s.clusterLabel, s.replicaLabel = limits.HALabels(tenantID)
 	return s

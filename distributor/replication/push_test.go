@@ -549,21 +549,3 @@ func TestPermanentErrorsAreNotRetried(t *testing.T) {
 		})
 	}
 }
-
-func TestEveryReplicaReceivesRequiresStartTimestamps(t *testing.T) {
-	c := newCluster(t, 3, 1, "a", "b", "c")
-	required := make(chan bool, 3)
-	for _, p := range c.peers {
-		p.serve = func(_ context.Context, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
-			required <- b.RequiresStartTimestamps
-			done(p.push(b))
-		}
-	}
-	r := newTestReplicator(t, c, testConfig())
-	for _, want := range []bool{true, false} {
-		b := batch(0, 2, 1)
-		b.RequiresStartTimestamps = want
-		require.NoError(t, r.Push(t.Context(), "t", b, new(ingesterapi.PushResult)))
-		require.Equal(t, []bool{want, want, want}, []bool{<-required, <-required, <-required})
-	}
-}

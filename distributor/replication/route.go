@@ -60,7 +60,6 @@ func (p *push) subrequestFor(number uint32) *subrequest {
 	s.push, s.to = p, p.placement.snapshot.members[number]
 	s.tsdbEpoch = p.tsdbs[number]
 	s.batch.TSDBEpoch, s.batch.InOrderOnly = s.tsdbEpoch.epoch, p.b.InOrderOnly
-	s.batch.RequiresStartTimestamps = p.b.RequiresStartTimestamps
 	s.batch.HasOrigins = p.b.HasOrigins
 	s.batch.RecordEpoch = p.placement.snapshot.ring.Epoch()
 	p.filling[number] = s

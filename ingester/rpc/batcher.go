@@ -192,12 +192,11 @@ func countCombinable(sections []*queuedSection) int {
 
 // push combines queued batches of one tenant into a single append, and delivers each result to its
 // client. If the append fails with a non-retryable error, push retries the batches one by one, so
-// that a bad batch does not fail the rest. It does the same if a batch requires start timestamps,
-// because the ingester may accept the other batches.
+// that a bad batch does not fail the rest.
 func (c *batcher) push(sections []*queuedSection) {
 	w, _ := c.pool.Get().(*combinedPush)
 	err := c.store(w, sections)
-	if err != nil && len(sections) > 1 && (!errkind.Of(err).Retry() || w.batch.RequiresStartTimestamps) {
+	if err != nil && len(sections) > 1 && !errkind.Of(err).Retry() {
 		for i := range sections {
 			c.push(sections[i : i+1])
 		}
@@ -288,7 +287,6 @@ func (w *combinedPush) add(s *queuedSection) error {
 			s.batch.Exemplars[x:in.ExemplarsEnd])
 	}
 	w.batch.Metadata = append(w.batch.Metadata, s.batch.Metadata...)
-	w.batch.RequiresStartTimestamps = w.batch.RequiresStartTimestamps || s.batch.RequiresStartTimestamps
 	w.batch.HasOrigins = w.batch.HasOrigins || s.batch.HasOrigins
 
 	// The request comes from this process, so copy its histograms. The TSDB modifies and retains

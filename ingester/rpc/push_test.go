@@ -364,31 +364,3 @@ func (d deadlineRecorder) Push(ctx context.Context, _ string, _ *ingesterapi.Bat
 	d <- until
 	return errors.New("nothing is stored")
 }
-
-// An ingester without start timestamps must reject a batch that requires them. It must accept the
-// other batches of the same combined push.
-func TestBatchThatRequiresStartTimestampsFailsAlone(t *testing.T) {
-	runRemoteAndLocal(t, func(t *testing.T, s sender, gate *pushGate) {
-		open := gate.close()
-		first := sendBatch(t.Context(), s, "a", labeledBatch("first", 1, testStartMillis()))
-		poll.Until(t, func() bool { _, inside := gate.counts(); return inside == 1 },
-			20*time.Second, 2*time.Millisecond, "the first push")
-
-		b := labeledBatch("delta", 1, testStartMillis())
-		b.RequiresStartTimestamps = true
-		delta := sendBatch(t.Context(), s, "a", b)
-		plain := sendBatch(t.Context(), s, "a", labeledBatch("plain", 1, testStartMillis()))
-		poll.Until(t, func() bool { return gate.waiting() == 2 }, 20*time.Second, 2*time.Millisecond,
-			"two queued batches")
-		open()
-
-		_, err := delta.wait(t)
-		require.Equal(t, errkind.Unavailable, errkind.Of(err))
-		require.ErrorContains(t, err, "start_timestamps")
-		for _, sent := range []*sendResult{first, plain} {
-			_, err := sent.wait(t)
-			require.NoError(t, err)
-		}
-		require.Len(t, contents(t, ingesterOf(t, gate), "a"), 2)
-	})
-}

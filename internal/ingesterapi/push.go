@@ -42,10 +42,6 @@ type Batch struct {
 	// remaining samples, exact duplicates and stale markers count as stored. The rest are rejected
 	// with ReasonDuplicate or ReasonOutOfOrder.
 	InOrderOnly bool
-	// RequiresStartTimestamps is set if the samples are wrong without their start timestamps, as
-	// deltas are. An ingester that would drop the start timestamps rejects the whole batch with
-	// errkind.Unavailable.
-	RequiresStartTimestamps bool
 	// HasOrigins enables the origins of the samples. Without it, they are neither encoded nor checked.
 	HasOrigins bool
 	// RecordEpoch is the epoch of the membership record with which the batch was routed.
@@ -312,7 +308,6 @@ const (
 	ReasonTooManyHAClusters Reason = "too_many_ha_clusters"
 	ReasonHALeaderUnknown   Reason = "ha_leader_unknown"
 	ReasonInvalidDataPoint  Reason = "invalid_data_point"
-	ReasonDeltaTemporality  Reason = "delta_temporality"
 )
 
 // Reasons for which the ingester rejects samples.

@@ -34,16 +34,14 @@ const (
 	entryHistogram        // a histogram of the current series
 	entryExemplar         // an exemplar of the current series
 	entryMetadata         // metadata of a metric family
-	// entryRequiresStart sets Batch.RequiresStartTimestamps. Earlier versions reject a section with
-	// this type, so they cannot drop the start timestamps silently.
-	entryRequiresStart
+	entryProperty         // a property of the following samples
 
 	kindMask = 7
 
 	// entryStream and entryInstant set one half of the origin of the following samples. They need the
 	// feature version.SampleOrigins.
-	entryStream  = entryRequiresStart | 1<<3
-	entryInstant = entryRequiresStart | 2<<3
+	entryStream  = entryProperty | 1<<3
+	entryInstant = entryProperty | 2<<3
 )
 
 // Flags in the first byte of an encoded sample. They use only the upper five bits. The lower three
@@ -78,9 +76,6 @@ type SectionEncoder struct {
 func (e *SectionEncoder) Append(dst []byte, b *Batch) []byte {
 	e.buf, e.t, e.st = dst, 0, 0
 	e.hasOrigins, e.origin = b.HasOrigins, 0
-	if b.RequiresStartTimestamps {
-		e.buf = append(e.buf, entryRequiresStart)
-	}
 
 	f, h, x, ref := 0, 0, 0, uint64(0)
 	for i := range b.Series {
@@ -271,7 +266,7 @@ func (d *SectionDecoder) Decode(section []byte, b *Batch) error {
 				Exemplar{T: d.t + d.Varint(), V: readFloat(&d.Decoder), Labels: d.labels()})
 		case entryMetadata:
 			b.Metadata = append(b.Metadata, Metadata{d.text(), d.text(), d.text(), d.text()})
-		case entryRequiresStart:
+		case entryProperty:
 			d.property(first, b)
 		}
 
@@ -293,12 +288,8 @@ func (d *SectionDecoder) Decode(section []byte, b *Batch) error {
 	return nil
 }
 
-// property decodes an entry that has the type of entryRequiresStart.
+// property decodes an entry that has the type of entryProperty.
 func (d *SectionDecoder) property(first byte, b *Batch) {
-	if first == entryRequiresStart {
-		b.RequiresStartTimestamps = true
-		return
-	}
 	var half [4]byte
 	copy(half[:], d.Bytes(len(half)))
 	switch value := Origin(binary.LittleEndian.Uint32(half[:])); first {

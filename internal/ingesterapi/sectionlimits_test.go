@@ -120,7 +120,7 @@ func TestDecodeRejectsMalformedSection(t *testing.T) {
 		"sample without series":    {entryFloat, 5},
 		"histogram without series": {entryHistogram},
 		"exemplar without series":  {entryExemplar},
-		"an unknown requirement":   {entryRef, 2, entryRequiresStart | 8},
+		"an unknown requirement":   {entryRef, 2, entryProperty | 8},
 		"a reference of zero":      {entryRef, 0},
 		"no reference":             {entryRef},
 		"overlong varint":          {entryRef, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1},

@@ -368,7 +368,7 @@ func (a *API) assumedConfig() config.Config {
 func (a *API) features(r *http.Request, _ string) (any, error) {
 	all, enabled := a.engine.Features().Get(), a.engine.UsesStartTimestamps(r.Context())
 	all[features.TSDB]["st_storage"], all[features.TSDB]["histograms_st_encoding"] = enabled, enabled
-	all[features.OTLPReceiver] = map[string]bool{"delta_conversion": false, "native_delta_ingestion": enabled}
+	all[features.OTLPReceiver] = map[string]bool{"delta_conversion": false, "native_delta_ingestion": true}
 	return all, nil
 }
 

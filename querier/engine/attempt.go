@@ -3,6 +3,7 @@ package engine
 import (
 	"errors"
 
+	"github.com/duramendb/duramen/internal/delta"
 	"github.com/duramendb/duramen/internal/samplemerge"
 	"github.com/duramendb/duramen/querier/eval/array"
 	"github.com/duramendb/duramen/querier/storage/tiered"
@@ -16,6 +17,8 @@ type attempt struct {
 	// fallback is the reason why the attempt must not use arrays after an earlier attempt did, or empty.
 	// With array.ReasonStartTimestamps, the Prometheus engine uses start timestamps even without the limit.
 	fallback string
+	// sumsDeltas is true if the query is the result of delta.Rewrite.
+	sumsDeltas bool
 	// usedArrays is set by an attempt that the Prometheus engine could repeat without arrays.
 	usedArrays bool
 }
@@ -36,6 +39,7 @@ const (
 	noRestart restartReason = iota
 	restartRollupValues
 	restartRollupUnreadable
+	restartForDeltas
 	restartWithoutArrays
 	restartLargeSlot
 	restartMissingBlock
@@ -48,7 +52,7 @@ func nextAttempt(a *attempt, f failure) (*attempt, restartReason, error) {
 	cause := Cause(f.err)
 	rollups, rawReason := a.Rollups.Avoid(cause)
 	fallback, engineCanHelp := needsFallback(f.err)
-	next := &attempt{large: a.large, fallback: a.fallback, Attempt: tiered.Attempt{
+	next := &attempt{large: a.large, fallback: a.fallback, sumsDeltas: a.sumsDeltas, Attempt: tiered.Attempt{
 		Caller: a.Caller, Piece: a.Piece, FreshManifest: a.FreshManifest, Rollups: rollups,
 	}}
 
@@ -60,6 +64,8 @@ func nextAttempt(a *attempt, f failure) (*attempt, restartReason, error) {
 		reason = restartRollupUnreadable
 	case rawReason != "":
 		reason = restartRollupValues
+	case a.RejectsDeltas && (fallback == array.ReasonDeltas || errors.Is(cause, delta.ErrFound)):
+		reason, next.sumsDeltas = restartForDeltas, true
 	case a.IgnoresStartTimestamps && errors.Is(cause, samplemerge.ErrStartTimestamps):
 		reason, next.fallback = restartWithoutArrays, array.ReasonStartTimestamps
 	case a.usedArrays && engineCanHelp:

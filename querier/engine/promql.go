@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/prometheus/prometheus/util/stats"
 
+	"github.com/duramendb/duramen/internal/delta"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/tracing"
 	"github.com/duramendb/duramen/querier/eval"
@@ -24,7 +25,7 @@ func (q *Query) NewInstantQuery(
 	ctx context.Context, opts promql.QueryOpts, qs string, ts time.Time,
 ) (promql.Query, error) {
 	q.startTimestamps = q.engine.UsesStartTimestamps(ctx)
-	query, err := q.prepare(qs, func(e *promql.Engine) (promql.Query, error) {
+	query, err := q.prepare(qs, func(e *promql.Engine, qs string) (promql.Query, error) {
 		return e.NewInstantQuery(ctx, q, opts, qs, ts)
 	})
 	if err != nil {
@@ -40,7 +41,7 @@ func (q *Query) NewRangeQuery(
 ) (promql.Query, error) {
 	q.startTimestamps = q.engine.UsesStartTimestamps(ctx)
 	part := func(start, end time.Time) (promql.Query, error) {
-		return q.prepare(qs, func(e *promql.Engine) (promql.Query, error) {
+		return q.prepare(qs, func(e *promql.Engine, qs string) (promql.Query, error) {
 			return e.NewRangeQuery(ctx, q, opts, qs, start, end, step)
 		})
 	}
@@ -62,12 +63,12 @@ func (q *Query) prepare(qs string, prepare prepareFunc) (promql.Query, error) {
 		}
 	}
 
-	first, err := prepare(q.lane().small[q.startTimestamps])
+	first, err := prepare(q.lane().small[q.startTimestamps], qs)
 	if err != nil {
 		return nil, err
 	}
 
-	r := &retryingQuery{Query: first, state: q, prepare: prepare, useArrays: true}
+	r := &retryingQuery{Query: first, state: q, prepare: prepare, text: qs, useArrays: true}
 	if reason := q.reasonAgainstArrays(); reason != "" {
 		r.withoutArrays(reason)
 	}
@@ -88,7 +89,7 @@ func (q *Query) reasonAgainstArrays() string {
 }
 
 // prepareFunc creates a PromQL query in the given Prometheus engine.
-type prepareFunc func(*promql.Engine) (promql.Query, error)
+type prepareFunc func(e *promql.Engine, text string) (promql.Query, error)
 
 // retryingQuery is a PromQL query that is executed again if the blocks or ingesters that it reads
 // have changed, or if it needs a higher memory limit. This is safe because no part of a result is
@@ -97,7 +98,8 @@ type retryingQuery struct {
 	promql.Query
 	state     *Query
 	prepare   prepareFunc
-	useArrays bool // true if package eval may evaluate the query or parts of it
+	text      string // the original query, or the result of rewriteForDeltas
+	useArrays bool   // true if package eval may evaluate the query or parts of it
 
 	parts         []eval.Part // how the latest attempt was evaluated
 	releaseResult func()      // frees a result that did not pass through the Prometheus engine; may be nil
@@ -115,9 +117,8 @@ func (r *retryingQuery) Close() {
 // Exec implements promql.Query. It rejects an expression whose estimated cost is too high before it
 // reads any data.
 func (r *retryingQuery) Exec(ctx context.Context) *promql.Result {
-	estimate, mint := &cost{}, int64(math.MaxInt64)
+	mint := int64(math.MaxInt64)
 	if s, ok := r.Statement().(*parser.EvalStmt); ok {
-		estimate = estimateCost(s, r.state.engine.res.SubqueryStep)
 		if first, last := promql.FindMinMaxTime(s); last != 0 { // Both are 0 if the expression has no selector.
 			mint = first
 		}
@@ -134,21 +135,24 @@ func (r *retryingQuery) Exec(ctx context.Context) *promql.Result {
 			r.state.slot = nil
 		}()
 	}
-	e := r.state.engine
-	if err := estimate.check(int64(e.maxSamples(p.lane))); err != nil {
-		e.metrics.tooLarge.Inc()
+	estimate, err := r.checkCost()
+	if err != nil {
 		return &promql.Result{Err: err}
 	}
-	estimate.visitsErr = estimate.checkVisits(e.cfg.MaxSubqueryReads)
-	estimate.selectors = nil
-	estimate.stepsOf, estimate.visitsOf = nil, nil // They would keep the series of a failed attempt.
 
 	var result *promql.Result
-	err := r.state.Retry(ctx, mint, nil, func() error {
+	rewritten := false
+	err = r.state.Retry(ctx, mint, nil, func() (err error) {
+		a := r.state.attempt
+		if a.RejectsDeltas = !a.sumsDeltas; a.sumsDeltas && !rewritten {
+			if estimate, err = r.rewriteForDeltas(); err != nil {
+				return err
+			}
+			rewritten = true
+		}
 		if err := estimate.checkMemory(p.memoryLimit()); err != nil {
 			return err
 		}
-		a := r.state.attempt
 		a.IgnoresStartTimestamps = !r.state.startTimestamps && a.fallback != array.ReasonStartTimestamps
 		if cache := r.state.cache; cache != nil && !a.IgnoresStartTimestamps {
 			cache.incomplete = true // See withCache.
@@ -161,12 +165,9 @@ func (r *retryingQuery) Exec(ctx context.Context) *promql.Result {
 			if p.large {
 				promQL = p.lane.large
 			}
-			next, err := r.prepare(promQL[!a.IgnoresStartTimestamps])
-			if err != nil {
+			if err := r.prepareAgain(promQL[!a.IgnoresStartTimestamps]); err != nil {
 				return err
 			}
-			r.Close()
-			r.Query = next
 		}
 		if a.fallback != "" {
 			r.withoutArrays(a.fallback)
@@ -193,6 +194,49 @@ func (r *retryingQuery) Exec(ctx context.Context) *promql.Result {
 		r.recordParts()
 	}
 	return result
+}
+
+// checkCost estimates the cost of the prepared query. It returns an error if no slot could hold the query.
+func (r *retryingQuery) checkCost() (*cost, error) {
+	e, estimate := r.state.engine, &cost{}
+	if s, ok := r.Statement().(*parser.EvalStmt); ok {
+		estimate = estimateCost(s, e.res.SubqueryStep)
+	}
+	if err := estimate.check(int64(e.maxSamples(r.state.slot.lane))); err != nil {
+		e.metrics.tooLarge.Inc()
+		return nil, err
+	}
+	estimate.visitsErr = estimate.checkVisits(e.cfg.MaxSubqueryReads)
+	estimate.selectors = nil
+	estimate.stepsOf, estimate.visitsOf = nil, nil // They would keep the series of a failed attempt.
+	return estimate, nil
+}
+
+// prepareAgain replaces the embedded query with a new query for r.text.
+func (r *retryingQuery) prepareAgain(e *promql.Engine) error {
+	next, err := r.prepare(e, r.text)
+	if err != nil {
+		return err
+	}
+	r.Close()
+	r.Query = next
+	return nil
+}
+
+// rewriteForDeltas replaces the query with one that sums deltas, and returns its cost. It changes the text instead
+// of the statement, because other queriers plan their pieces from the text.
+func (r *retryingQuery) rewriteForDeltas() (*cost, error) {
+	promQL := r.state.slot.lane.small[false]
+	if err := r.prepareAgain(promQL); err != nil { // An evaluation modifies the statement.
+		return nil, err
+	}
+	if s, ok := r.Statement().(*parser.EvalStmt); ok {
+		r.text = delta.Rewrite(r.text, s.Expr)
+	}
+	if err := r.prepareAgain(promQL); err != nil {
+		return nil, err
+	}
+	return r.checkCost()
 }
 
 // discardSeries frees the result and the selected series of a failed attempt.

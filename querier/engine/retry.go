@@ -104,6 +104,7 @@ func (e *Engine) recordRestart(
 	}
 	switch reason {
 	case noRestart, restartRollupValues: // recordDays counts the days that are read raw.
+	case restartForDeltas: // This is the normal way to evaluate such a query.
 	case restartRollupUnreadable:
 		e.log.WarnContext(ctx, "failed to read a rollup, repeating the query with raw samples",
 			"tenant", scope.Name(), "err", Cause(cause))

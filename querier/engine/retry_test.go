@@ -62,7 +62,7 @@ func TestExecReturnsPrepareError(t *testing.T) {
 	require.NoError(t, err)
 	state := q.NewQuery(Options{})
 	state.slot = &slot{engine: q, lane: &q.lane, tenantID: tenantID, large: true}
-	r := &retryingQuery{Query: first, state: state, prepare: func(*promql.Engine) (promql.Query, error) {
+	r := &retryingQuery{Query: first, state: state, prepare: func(*promql.Engine, string) (promql.Query, error) {
 		return nil, errkind.New(errkind.Unprocessable, "no such query")
 	}}
 	defer r.Close()

@@ -39,9 +39,7 @@ type deltaPoint struct {
 func (p deltaPoint) count() int64 { return p.buckets[0] + p.buckets[1] + p.buckets[2] }
 func (p deltaPoint) sum() float64 { return float64(p.buckets[0] + 2*p.buckets[1] + 4*p.buckets[2]) }
 
-// deltaSender sends points to a server in one request, and fails the test unless all are accepted.
-type deltaSender func(t *testing.T, c *client.Client, points []deltaPoint)
-
+// sendDeltasByRemoteWrite sends points in one request, and fails the test unless all are accepted.
 func sendDeltasByRemoteWrite(t *testing.T, c *client.Client, points []deltaPoint) {
 	t.Helper()
 	symbols := writev2.NewSymbolTable()
@@ -102,14 +100,12 @@ func sendDeltasByOTLP(t *testing.T, c *client.Client, points []deltaPoint) {
 	require.NotContains(t, string(text), "rejectedDataPoints")
 }
 
-func TestDeltasByRemoteWrite(t *testing.T) { testDeltas(t, sendDeltasByRemoteWrite) }
-func TestDeltasByOTLP(t *testing.T)        { testDeltas(t, sendDeltasByOTLP) }
-
-// testDeltas sends deltas to a three-zone cluster through all distributors, with repeated and late
-// requests. Queries must return the results of a Prometheus that received each delta once and in
-// order: from the head, from the bucket and after a compaction.
-func testDeltas(t *testing.T, send deltaSender) {
+// TestDeltasWithStartTimestamps sends deltas without a label to a three-zone cluster through all distributors,
+// with repeated and late requests. Queries must return the results of a Prometheus that received each delta
+// once and in order: from the head, from the bucket and after a compaction.
+func TestDeltasWithStartTimestamps(t *testing.T) {
 	t.Parallel()
+	send := sendDeltasByRemoteWrite
 	// The data is old, so that queries read uploaded blocks from the bucket and a compaction is due.
 	begin := time.Now().UTC().Truncate(24 * time.Hour).Add(-71 * time.Hour)
 	random := rand.New(rand.NewPCG(testseed.Value(), 0))
@@ -191,6 +187,51 @@ func testDeltas(t *testing.T, send deltaSender) {
 	requireSameResults("without the limit")
 	c.setLimit(true)
 	requireSameResults("after the compaction")
+}
+
+// TestOverlappingDeltas sends deltas to a cluster with default limits. Every third delta has the start of its
+// predecessor. Some requests are late or repeated.
+func TestOverlappingDeltas(t *testing.T) {
+	t.Parallel()
+	begin := time.Now().UTC().Truncate(24 * time.Hour).Add(-71 * time.Hour)
+	random := rand.New(rand.NewPCG(testseed.Value(), 0))
+	var points []deltaPoint
+	for i := range int64(100) {
+		start := begin.UnixMilli() + (i-i%3/2)*30_000
+		end := begin.UnixMilli() + i*30_000 + 45_000 + random.Int64N(1000)
+		points = append(points, deltaPoint{"s", start, end, [3]int64{random.Int64N(9), random.Int64N(9), 1}})
+	}
+	c := startDeltaCluster(t)
+	for i, n := range append(random.Perm(len(points)), 3, 50, 99) {
+		sendDeltasByOTLP(t, c.deltas[i%3], points[n:n+1])
+	}
+
+	requireSums := func(when string) {
+		for _, expr := range []string{
+			"increase(jobs[10m])", "rate(jobs[10m]) * 600", "histogram_count(increase(job_size[10m]))",
+		} {
+			for _, node := range c.deltas {
+				got := deltaRange(t, node, expr, begin)[0]
+				require.Equal(t, map[string]string{"source": "s"}, got.Metric)
+				for _, step := range got.Values {
+					var want int64
+					for _, p := range points {
+						if step.T-600_000 < p.end && p.end <= step.T {
+							want += p.count()
+						}
+					}
+					require.InDelta(t, want, step.V, 1e-9, "%s: %s at %d", when, expr, step.T)
+				}
+			}
+		}
+	}
+	requireSums("before the flush")
+	for _, node := range c.deltas {
+		c.post(node, "/ingester/flush?tenant=deltas&wait=true")
+	}
+	requireSums("after the flush")
+	c.post(c.deltas[0], "/compactor/run?tenant=deltas&wait=true")
+	requireSums("after the compaction")
 }
 
 // deltaRange evaluates expr once per minute for the hour after begin. It ignores warnings, because

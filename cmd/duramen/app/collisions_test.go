@@ -89,7 +89,7 @@ func TestEqualEventsInOneMillisecondAreReported(t *testing.T) {
 					require.Equal(t, request.lost, n.reportedLosses()-before, "%v: %s", request, res.body)
 				}
 				require.Equal(t, "7", n.value(`sum(count_over_time({__name__=~"m|m_total"}[1m]))`))
-			}, "-limits.start-timestamps")
+			})
 		})
 	}
 }
@@ -143,7 +143,7 @@ func (p eventProtocol) sendEvent(t *testing.T, n *node, tenantID string, at time
 func TestCollisionsAcrossDistributors(t *testing.T) {
 	c := newCluster(t)
 	for _, zone := range []string{"a", "b", "c"} {
-		c.start(zone, zone, roleIngester+","+roleDistributor, "-limits.start-timestamps")
+		c.start(zone, zone, roleIngester+","+roleDistributor)
 	}
 	c.waitActive()
 	a, b, start := c.nodes["a"], c.nodes["b"], time.Now().Truncate(time.Second).Add(-5*time.Minute)
@@ -211,7 +211,7 @@ func TestOTLPStreamsInSeparateRequestsAreReported(t *testing.T) {
 		}
 		require.Contains(t, send("b"), "merged_streams")
 		require.Contains(t, send("a"), "has taken this millisecond")
-	}, "-limits.start-timestamps")
+	})
 }
 
 func TestRemoteWriteIsComparedAfterRestartAndFlush(t *testing.T) {

@@ -69,7 +69,6 @@ func (a *App) healthChecks() []health.Check {
 			add("local blocks", a.ingester.CheckBlocks)
 			add("metric metadata", a.ingester.CheckMetadata)
 			add("series writers", a.ingester.CheckWriters)
-			add("start timestamps", a.ingester.CheckStartTimestamps)
 			add("stream files", a.ingester.CheckStreamFiles)
 			if a.ring != nil { // On a single node, the distributor's check covers the ingester.
 				add(admin.CheckIngesterWrites, a.ingester.CheckWrites)

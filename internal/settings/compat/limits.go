@@ -184,7 +184,7 @@ func unsupportedLimits() []Key {
 		unsupported("type and unit are stored as metadata",
 			"enable_type_and_unit_labels distributor.otlp.enable_type_and_unit_labels"),
 		unsupported("add target_info to drop_series", "distributor.otlp.disable_target_info"),
-		unsupported("start_timestamps stores deltas and start times, with other query results",
+		unsupported("deltas are always stored, and start_timestamps stores start times, with other query results",
 			`otel_created_timestamp_zero_ingestion_enabled otel_native_delta_ingestion
 			distributor.otlp.allow_delta_temporality`),
 		unsupported("add a second remote_write to the client", "forwarding_endpoint forwarding_rules"),

@@ -34,6 +34,10 @@ const ReasonPanic = "panic"
 // ReasonStartTimestamps is the reason if the result depends on start timestamps, which arrays do not hold.
 const ReasonStartTimestamps = "start timestamps"
 
+// ReasonDeltas is the reason if a function for counters has selected deltas. Unlike other reasons, it leads to
+// another query, which may use arrays. See package delta.
+const ReasonDeltas = "deltas"
+
 // Recover recovers from a panic and stores it in *err as a FallbackError. Prometheus' functions
 // report some errors by panicking, and the engine then reports the failure itself. Recover must be
 // called directly by a defer statement.

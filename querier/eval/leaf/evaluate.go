@@ -9,6 +9,7 @@ import (
 	"github.com/prometheus/prometheus/storage"
 
 	"github.com/duramendb/duramen/chunkstore/rollup"
+	"github.com/duramendb/duramen/internal/delta"
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/internal/samplemerge"
 	"github.com/duramendb/duramen/querier/eval/array"
@@ -159,9 +160,14 @@ func (e *evaluation) run(ctx context.Context, set storage.ChunkSeriesSet) error 
 		}
 	}()
 	lister := samplemerge.Lister{Cost: e.cost, RejectStartTimestamps: samplemerge.DependsOnStartTimestamps(e.leaf.name)}
+	misreadsDeltas := delta.Misreads(e.leaf.name)
 	b := e.buffers.getBatch()
 	for set.Next() {
 		s, first := set.At(), len(b.runs)
+		lset := s.Labels()
+		if misreadsDeltas && delta.Is(lset) {
+			return array.FallbackError{Reason: array.ReasonDeltas}
+		}
 		var err error
 		if b.runs, err = lister.Append(b.runs, s); err != nil {
 			if errors.Is(err, samplemerge.ErrStartTimestamps) {
@@ -169,7 +175,7 @@ func (e *evaluation) run(ctx context.Context, set storage.ChunkSeriesSet) error 
 			}
 			return err
 		}
-		b.labels, b.ends = append(b.labels, s.Labels()), append(b.ends, len(b.runs))
+		b.labels, b.ends = append(b.labels, lset), append(b.ends, len(b.runs))
 		span := e.leaf.spanOf(b.runs[first:])
 		b.spans, b.steps = append(b.spans, span), b.steps+span.Len()
 

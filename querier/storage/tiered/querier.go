@@ -15,6 +15,7 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 
 	"github.com/duramendb/duramen/chunkstore/rollup"
+	"github.com/duramendb/duramen/internal/delta"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/internal/samplemerge"
@@ -419,6 +420,9 @@ func (q *Querier) selectSamples(
 	mint, maxt := max(q.mint, whole.Start), min(q.maxt, whole.End)
 	set := q.selectBoth(ctx, sorted, &whole, nil, matchers, q.accountant.HoldSeries)
 	mint = max(mint, q.tiers.retentionStart)
+	if a := q.attempt; a != nil && a.RejectsDeltas && delta.Misreads(whole.Func) {
+		set = delta.Reject(set)
+	}
 	if a := q.attempt; a != nil && a.IgnoresStartTimestamps && samplemerge.DependsOnStartTimestamps(whole.Func) {
 		return samplemerge.SampleSetWithoutStartTimestamps(set, mint, maxt, readcost.Of(ctx))
 	}

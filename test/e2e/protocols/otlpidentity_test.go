@@ -29,7 +29,7 @@ func TestOTLPStoresOrReportsEveryStream(t *testing.T) {
 	t.Parallel()
 	server := processtest.Duramen(t, duramenBinary, t.TempDir(), "-limits.overrides-file="+
 		writeFile(t, "overrides.yaml",
-			"overrides: {a: {otlp_promote_scope_metadata: false}, b: {start_timestamps: true}}"))
+			"overrides: {a: {otlp_promote_scope_metadata: false}}"))
 	plain, tuned := client.Duramen(server.URL, "a"), client.Duramen(server.URL, "b")
 	now := time.Now()
 	ago := func(seconds int) time.Time { return now.Add(-time.Duration(seconds) * time.Second) }
@@ -120,11 +120,6 @@ func TestOTLPStoresOrReportsEveryStream(t *testing.T) {
 			require.Contains(t, delta(t, "jobs.processed", ago(age+1), ago(age)), `"rejectedDataPoints":"1"`)
 		}
 		require.Equal(t, 25.0, scalarOf(t, tuned, otlpExample(t, "promql", "")))
-
-		var warnings string
-		tuned.OnWarning = func(text string) { warnings += text }
-		require.Less(t, scalarOf(t, tuned, "increase(jobs_processed_total[1h])"), 25.0)
-		require.Contains(t, warnings, "overlap")
 	})
 
 	t.Run("replicas without an instance", func(t *testing.T) {
@@ -141,11 +136,11 @@ func TestOTLPStoresOrReportsEveryStream(t *testing.T) {
 	})
 
 	t.Run("features", func(t *testing.T) {
-		for c, deltas := range map[*client.Client]bool{plain: false, tuned: true} {
+		for _, c := range []*client.Client{plain, tuned} {
 			var features map[string]map[string]bool
 			require.NoError(t, c.GetAPI(t.Context(), "/api/v1/features", &features))
 			require.True(t, features["api"]["otlp_write_receiver"])
-			require.Equal(t, map[string]bool{"delta_conversion": false, "native_delta_ingestion": deltas},
+			require.Equal(t, map[string]bool{"delta_conversion": false, "native_delta_ingestion": true},
 				features["otlp_receiver"])
 		}
 	})
