@@ -30,6 +30,7 @@ func (w *world) check() {
 		}
 		require.NoError(w, w.compareQuery(w.randomQuery(), start, start+(1+w.rnd.Int64N(60))*step, step))
 	}
+	w.checkDeltas()
 	if visible := w.visible(); len(visible) > 0 && !*noLabels {
 		w.checkLabels(pick(w, visible...))
 	}
@@ -55,7 +56,12 @@ func (w *world) compareSamples() error {
 }
 
 func (w *world) compareQuery(expr string, start, end, step int64) error {
-	q, err := w.engine.NewRangeQuery(w.t.Context(), queryable(toMatrix(w.visible())), nil, expr,
+	return w.compareQueries(expr, expr, start, end, step)
+}
+
+// compareQueries compares the server's result for expr with the result of reference over the ledger.
+func (w *world) compareQueries(expr, reference string, start, end, step int64) error {
+	q, err := w.engine.NewRangeQuery(w.t.Context(), queryable(toMatrix(w.visible())), nil, reference,
 		time.UnixMilli(start), time.UnixMilli(end), time.Duration(step)*time.Millisecond)
 	require.NoError(w, err)
 	defer q.Close()

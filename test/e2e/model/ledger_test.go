@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/prometheus/prometheus/model/histogram"
 	"github.com/prometheus/prometheus/model/labels"
@@ -15,7 +16,14 @@ import (
 type seriesID struct{ metric, i string }
 
 func (id seriesID) labels() labels.Labels {
-	return labels.FromStrings(labels.MetricName, id.metric, "i", id.i)
+	b := labels.NewBuilder(labels.FromStrings(labels.MetricName, id.metric, "i", id.i))
+	if id.metric == deltaMetric {
+		b.Set("__temporality__", "delta")
+	}
+	if strings.HasPrefix(id.i, pairPrefix) {
+		b.Set("cluster", id.i)
+	}
+	return b.Labels()
 }
 
 // selector matches the series that have its non-empty fields.

@@ -48,6 +48,8 @@ var operations = map[string]struct {
 	"rebuild":                  {3, (*world).rebuild},
 	"repair":                   {2, (*world).repair},
 	"quarantine":               {1, (*world).quarantine},
+	"deltas":                   {3, (*world).writeDeltas},
+	"ha-backlog":               {2, (*world).writeHABacklog},
 }
 
 const compactPath = "/compactor/run?wait=true&tenant=" + tenantID
