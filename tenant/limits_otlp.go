@@ -54,8 +54,9 @@ func (v *Values) registerOTLPFlags(f *flag.FlagSet) {
 		"Keep service.name, service.namespace and service.instance.id as labels of target_info, in addition to job "+
 			"and instance.")
 	f.BoolVar(&v.OTLPDeriveInstance, "limits.otlp-derive-instance", true,
-		"Set the label instance to a hash of the OTLP resource attributes if service.instance.id is missing. If "+
-			"false, the replicas of such a service write to the same series, as in Prometheus.")
+		"Set the label instance to a hash of the OTLP resource attributes if service.instance.id is missing, and keep "+
+			"overwritten point attributes as exported_job and exported_instance. If false, such streams write to the "+
+			"same series, as in Prometheus.")
 	f.BoolVar(&v.OTLPPromoteScopeMetadata, "limits.otlp-promote-scope-metadata", true,
 		"Store the name, version, schema URL and attributes of the OTLP instrumentation scope as labels with the "+
 			"prefix otel_scope_. This separates libraries that use the same metric name.")

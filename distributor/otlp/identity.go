@@ -54,6 +54,9 @@ func (c *conversion) nameScopes(rm pmetric.ResourceMetrics) {
 // exportTargetLabels adds the prefix "exported_" to the attributes "job" and "instance" of points, if the
 // resource would overwrite them with another value. A scrape by Prometheus does the same.
 func (c *conversion) exportTargetLabels(resource pcommon.Map, points []point) error {
+	if !c.settings.deriveInstance {
+		return nil
+	}
 	job := textOf(resource, nameAttribute)
 	if namespace, ok := resource.Get(namespaceAttribute); ok && job != "" {
 		job = namespace.AsString() + "/" + job

@@ -308,6 +308,13 @@ func TestInfluxRecordedClients(t *testing.T) {
 				}
 				if req.URL.Path != "/query" {
 					influxExpected(t, body, samples)
+					query := req.URL.Query()
+					for _, s := range samples {
+						s.Metric["db"] = query.Get("db") + query.Get("bucket")
+						if query.Has("org") {
+							s.Metric["db_org"] = query.Get("org")
+						}
+					}
 				}
 			}
 

@@ -251,7 +251,7 @@ func TestOTLPEqualsPrometheus(t *testing.T) {
 		overrides += fmt.Sprintf("  %s: {%s}\n", name, regexp.MustCompile(`\w+:`).ReplaceAllString(s, "otlp_$0"))
 	}
 	server := processtest.Duramen(t, duramenBinary, t.TempDir(), "-limits.otlp-promote-scope-metadata=false",
-		"-limits.overrides-file="+writeFile(t, "overrides.yaml", overrides))
+		"-limits.otlp-derive-instance=false", "-limits.overrides-file="+writeFile(t, "overrides.yaml", overrides))
 
 	paths := []string{
 		"/v1/metrics", "/otlp/v1/metrics", "/opentelemetry/v1/metrics", "/api/v1/otlp/v1/metrics",
