@@ -105,6 +105,7 @@ func New(p Process) *API {
 	memberrpc.Handle(p.Members, tokensMethod, a.reportTokens)
 	if p.Ingester != nil {
 		memberrpc.Handle(p.Members, unshippedMethod, a.reportUnshipped)
+		memberrpc.Handle(p.Members, deletionsMethod, a.learnDeletions)
 		memberrpc.Handle(p.Members, flushMethod,
 			memberrpc.HTTPHandler(http.MethodPost, p.Ingester.FlushHandler().ServeHTTP))
 	}

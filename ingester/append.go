@@ -64,7 +64,7 @@ func (i *Ingester) push(
 	// Track the write only from here on, because starting, stopping and draining are not faults.
 	write := i.writes.Begin()
 	defer func() {
-		if errors.Is(err, errSwitchingST) {
+		if errors.Is(err, errSwitchingST) || errors.Is(err, errDeletedSamples) {
 			write.Pause() // One tenant's limit is not a fault of this ingester.
 			return
 		}
@@ -88,6 +88,12 @@ func (i *Ingester) push(
 	err = i.pushTo(ctx, t, b, r)
 	if errors.Is(err, errFutureSamples) {
 		t.waitReopened(ctx)
+		err = i.pushTo(ctx, t, b, r)
+	}
+	if errors.Is(err, errDeletedSamples) {
+		t.mu.Lock()
+		_ = t.awaitSeal(ctx) // The next attempt reports any error.
+		t.mu.Unlock()
 		err = i.pushTo(ctx, t, b, r)
 	}
 	if errors.Is(err, errBlockLimit) {
@@ -127,6 +133,9 @@ func (i *Ingester) pushTo(ctx context.Context, t *tenantDB, b *ingesterapi.Batch
 		i.metrics.metadataDropped.Add(float64(n))
 	}
 
+	if err := inst.learnDeletionsBefore(ctx, b); err != nil {
+		return err
+	}
 	err = inst.append(ctx, b, r)
 	if blockedByCompaction(err) {
 		err = inst.appendAgain(ctx, b, r, err)
@@ -134,8 +143,6 @@ func (i *Ingester) pushTo(ctx context.Context, t *tenantDB, b *ingesterapi.Batch
 	if err != nil {
 		return err
 	}
-
-	inst.noteLateWrites(b, r)
 
 	// Sync even if all samples were duplicates, because their first copies may not be on disk yet.
 	if err := i.wal.Committed(ctx, t.dir); err != nil {
@@ -222,6 +229,10 @@ func (inst *tsdbInstance) append(ctx context.Context, b *ingesterapi.Batch, r *i
 	if err := inst.applyLimits(); err != nil {
 		return errkind.Wrap(errkind.Unavailable, err)
 	}
+	deletions := inst.tenant.deletions.State()
+	if err := inst.admitCorrections(ctx, b, deletions); err != nil {
+		return err
+	}
 	if err := inst.admitBackfill(b); err != nil {
 		return err
 	}
@@ -235,6 +246,7 @@ func (inst *tsdbInstance) append(ctx context.Context, b *ingesterapi.Batch, r *i
 	p := &inst.push
 	p.begin(ctx, b, r)
 	defer p.end()
+	r.LastDeletion = deletions.Newest.CreatedAt
 	newest := inst.maxTime.Load()
 	if err := p.prepareOrigins(); err != nil {
 		r.Reset()

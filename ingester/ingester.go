@@ -9,7 +9,8 @@
 //
 // The subpackages contain the parts that do not depend on the tenant lifecycle: recovery opens a
 // TSDB after a crash, wal repairs and syncs the WAL, shipper uploads blocks, tsdbquery reads
-// series, serieslimit enforces the series limits, and tsdbmetrics reads the TSDB's counters.
+// series, serieslimit enforces the series limits, deletions orders series deletions and samples, and
+// tsdbmetrics reads the TSDB's counters.
 //
 // Locks must be acquired in this order: tsdbInstance.compactLock, tsdbInstance.appendMu,
 // tenantDB.mu. A holder of appendMu may only try to acquire compactLock.
@@ -50,6 +51,8 @@ type Catalog interface {
 	RecordLostRange(ctx context.Context, tenant string, l manifest.LostRange) error
 	// Refresh reads the newest manifest from the bucket.
 	Refresh(ctx context.Context, tenant string) (*manifest.Manifest, error)
+	// Summary returns the manifest in memory, or nil. The result may lack its blocks.
+	Summary(tenant string) *manifest.Manifest
 	// NewestVersion returns the newest manifest version that is known without reading the bucket,
 	// or 0.
 	NewestVersion(tenant string) uint64
@@ -95,11 +98,9 @@ type Ingester struct {
 	readOnly atomic.Bool
 	pushing  atomic.Int64 // number of running pushes
 	writes   health.WriteTracker
-	// lastDeletedWrite is when deletedWritesLoop last found hidden samples, in milliseconds since the Unix epoch.
-	lastDeletedWrite atomic.Int64
 
 	// These channels wake the background loops before their next tick.
-	compactionWake, shipWake, deletionWake, lateWritesWake chan struct{}
+	compactionWake, shipWake, deletionWake chan struct{}
 }
 
 // New validates cfg and returns an Ingester. The Ingester rejects all requests until its Service is
@@ -130,7 +131,7 @@ func New(
 		storedMetadata:    metricmetadata.New(bkt, limits, now, log),
 		tenantDeletions:   newTenantDeletions(bkt),
 		compactionWake:    make(chan struct{}, 1), shipWake: make(chan struct{}, 1),
-		deletionWake: make(chan struct{}, 1), lateWritesWake: make(chan struct{}, 1),
+		deletionWake: make(chan struct{}, 1),
 	}
 	i.storedMetadata.Accounts = opts.Accounts
 	i.shipper.Upload = i.upload
@@ -182,7 +183,6 @@ func (i *Ingester) running(ctx context.Context) error {
 	g.Go(func() error { return i.wal.Run(ctx) })
 	g.Go(func() error { return i.housekeepingLoop(ctx) })
 	g.Go(func() error { return i.shipLoop(ctx) })
-	g.Go(func() error { return i.deletedWritesLoop(ctx) })
 	g.Go(func() error {
 		for range service.Ticks(ctx, service.Schedule{Interval: metadataSaveInterval}) {
 			i.saveMetadata(ctx)

@@ -28,7 +28,6 @@ type metrics struct {
 	openTenants            prometheus.Gauge
 	tenantLimitRejections  prometheus.Counter
 	canceledReads          prometheus.Counter
-	deletedWrites          prometheus.Counter
 	reopens                prometheus.Counter
 	headCompactions        *prometheus.CounterVec // outcome
 	snapshots              *prometheus.CounterVec // outcome
@@ -78,8 +77,6 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}),
 		tenantLimitRejections: counter("tenant_limit_rejections_total",
 			"Total number of writes for new tenants that were rejected with 503 because of ingester.max_tenants."),
-		deletedWrites: counter("deleted_range_writes_total",
-			"Total number of times that a series received samples that an earlier series deletion hides."),
 		reopens: counter("reopens_total",
 			"Total number of times that a TSDB was reopened because a write failed. Any increase means that a disk "+
 				"is failing or full."),

@@ -357,17 +357,16 @@ type sample struct {
 // of a retried write are recognized as duplicates. It sees only committed samples. The caller must
 // therefore commit first, and must hold appendMu until it has acted on the results.
 type sampleLookup struct {
-	// tracked reads the samples in blocks, and all samples if direct is false. It also protects
-	// direct reads from head truncation, because any later truncation waits until this querier is
-	// closed.
+	// tracked reads all samples if direct is false. It also protects direct reads from head truncation,
+	// because any later truncation waits until this querier is closed.
 	tracked storage.Querier
-	direct  bool // true if the head may be read by reference, because no head compaction was running
+	direct  bool // true if the head and the blocks may be read directly, because no head compaction was running
 	orNewer bool // true if newer samples of the series also count as a match
 	// index and chunks read a series in the head directly by its reference, which takes 2 µs per
 	// sample instead of 30 µs through a querier. A retried request causes about 2,000 lookups.
 	index  tsdb.IndexReader
 	chunks tsdb.ChunkReader
-	blocks []*tsdb.Block
+	blocks []blockLookup
 
 	metas   []chunks.Meta
 	builder labels.ScratchBuilder
@@ -381,48 +380,109 @@ func (inst *tsdbInstance) openLookup(lo, hi int64) (*sampleLookup, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &sampleLookup{
+	k := &sampleLookup{
 		tracked: q,
 		direct:  !inst.compacting.Load(),
 		index:   tsdb.NewHeadAndOOOIndexReader(inst.db.Head(), lo, lo, hi, 0),
 		chunks:  tsdb.NewHeadAndOOOChunkReader(inst.db.Head(), lo, hi, nil, nil, 0),
-		blocks:  inst.db.Blocks(),
-	}, nil
+	}
+	deletions := inst.tenant.deletions.State()
+	for _, b := range inst.db.Blocks() {
+		if b.OverlapsClosedInterval(lo, hi) {
+			k.blocks = append(k.blocks, blockLookup{block: b, hidden: deletions.HiddenIn(b.Meta().ULID)})
+		}
+	}
+	return k, nil
 }
 
-func (k *sampleLookup) close() { _ = k.tracked.Close() }
+func (k *sampleLookup) close() {
+	for i := range k.blocks {
+		k.blocks[i].close()
+	}
+	_ = k.tracked.Close()
+}
 
-// find compares sample s with the one that the TSDB has stored for the same series and timestamp.
+// find compares sample s with the one that the TSDB has stored for the same series and timestamp. It ignores
+// deleted samples, so that a correction can replace them.
 //
 // It looks up the series by ref. If ref is 0 or no longer in the head, it falls back to the labels
 // in lset. If the fallback is needed but lset is empty, it returns errSeriesCollected.
 func (k *sampleLookup) find(ref storage.SeriesRef, lset labels.Labels, s sample) (lookupResult, error) {
-	if ref == 0 {
-		return k.findByLabels(lset, s)
-	}
-
-	err := k.index.Series(ref, &k.builder, &k.metas)
-	if errors.Is(err, storage.ErrNotFound) {
-		return k.findByLabels(lset, s)
-	}
-	if err != nil {
-		return foundNone, err
-	}
-
-	inBlocks := func(b *tsdb.Block) bool { return (b.MinTime() <= s.t || k.orNewer) && s.t < b.MaxTime() }
-	for _, m := range k.metas {
-		if !k.direct || s.t < m.MinTime && !k.orNewer || s.t > m.MaxTime {
-			continue
-		}
-		if found, err := k.findInChunk(m, s); found != foundNone || err != nil {
-			return found, err
+	inHead := false
+	if ref != 0 {
+		err := k.index.Series(ref, &k.builder, &k.metas)
+		if inHead = err == nil; !inHead && !errors.Is(err, storage.ErrNotFound) {
+			return foundNone, err
 		}
 	}
+	if !inHead && lset.IsEmpty() {
+		return foundNone, errkind.Wrap(errkind.Unavailable, errSeriesCollected)
+	}
 
-	if k.direct && !slices.ContainsFunc(k.blocks, inBlocks) {
+	if inHead && k.direct {
+		for _, m := range k.metas {
+			if !k.mayMatch(m.MinTime, m.MaxTime, s) {
+				continue
+			}
+			if found, err := k.findInChunk(m, s); found != foundNone || err != nil {
+				return found, err
+			}
+		}
+	}
+	if k.direct && len(k.blocks) == 0 {
 		return foundNone, nil
 	}
-	return k.findByLabels(k.builder.Labels(), s)
+	if inHead {
+		lset = k.builder.Labels()
+	}
+	if k.direct {
+		found, err := k.findInBlocks(lset, s)
+		return found, errkind.Transient(err) // A block may be about to be deleted.
+	}
+
+	// A querier would merge the deleted samples with the others.
+	for i := range k.blocks {
+		for _, deleted := range k.blocks[i].hidden.Intervals(lset) {
+			if k.mayMatch(deleted.Mint, deleted.Maxt, s) {
+				return foundNone, errTruncating
+			}
+		}
+	}
+	return k.findByLabels(lset, s)
+}
+
+// mayMatch reports whether a sample in [mint, maxt] could be the result for s.
+func (k *sampleLookup) mayMatch(mint, maxt int64, s sample) bool {
+	return (mint <= s.t || k.orNewer) && s.t <= maxt
+}
+
+// findInBlocks is find for the local blocks.
+func (k *sampleLookup) findInBlocks(lset labels.Labels, s sample) (lookupResult, error) {
+	for i := range k.blocks {
+		b := &k.blocks[i]
+		if !k.mayMatch(b.block.MinTime(), b.block.MaxTime()-1, s) {
+			continue
+		}
+		metas, err := b.chunksOf(lset)
+		if err != nil {
+			return foundNone, err
+		}
+		for _, m := range metas {
+			if !k.mayMatch(m.MinTime, m.MaxTime, s) {
+				continue
+			}
+			chunk, _, err := b.chunks.ChunkOrIterable(m)
+			if err != nil {
+				return foundNone, err
+			}
+			k.it = chunk.Iterator(k.it)
+			visible := &tsdb.DeletedIterator{Iter: k.it, Intervals: b.hidden.Intervals(lset)}
+			if found, err := k.compareAt(visible, s); found != foundNone || err != nil {
+				return found, err
+			}
+		}
+	}
+	return foundNone, nil
 }
 
 // findInChunk looks in one head chunk for a sample with the same timestamp as s. The result tells
@@ -443,14 +503,9 @@ func (k *sampleLookup) findInChunk(m chunks.Meta, s sample) (lookupResult, error
 	return k.compareAt(k.it, s)
 }
 
-// findByLabels checks whether the series lset already has a sample at the timestamp of s, and
-// whether the values are equal. It uses a regular TSDB querier. That is slower than a lookup by
-// series reference, but covers both the head and the blocks.
+// findByLabels is find for the time of a head compaction. It uses a regular TSDB querier, which is slow,
+// but covers the samples that are moving from the head to a block.
 func (k *sampleLookup) findByLabels(lset labels.Labels, s sample) (lookupResult, error) {
-	if lset.IsEmpty() {
-		return foundNone, errkind.Wrap(errkind.Unavailable, errSeriesCollected)
-	}
-
 	matchers := make([]*labels.Matcher, 0, lset.Len())
 	lset.Range(func(l labels.Label) {
 		matchers = append(matchers, &labels.Matcher{Type: labels.MatchEqual, Name: l.Name, Value: l.Value})

@@ -44,7 +44,12 @@ func (i *Ingester) ChunkQuerier(
 		return empty, held, nil
 	}
 
-	q, err := inst.queriers.Open(inst.db, mint, maxt)
+	filter, err := inst.withoutDeleted(pinned)
+	if err != nil {
+		inst.release()
+		return empty, held, err
+	}
+	q, err := inst.queriers.Open(inst.db, mint, maxt, filter)
 	if err != nil {
 		inst.release()
 		return empty, held, errkind.Wrap(errkind.Unavailable,

@@ -103,6 +103,9 @@ func (c *testCatalog) Current(_ context.Context, tenant string) (*manifest.Manif
 	return &manifest.Manifest{Tenant: tenant}, c.err
 }
 
+// Summary returns nil, like a catalog that has evicted the tenant.
+func (*testCatalog) Summary(string) *manifest.Manifest { return nil }
+
 func (c *testCatalog) NewestVersion(string) uint64 { return c.announced.Load() }
 
 func (c *testCatalog) Refresh(ctx context.Context, tenantID string) (*manifest.Manifest, error) {
@@ -121,6 +124,7 @@ func (c *testCatalog) Add(ctx context.Context, tenant string, b manifest.Block) 
 	next := &manifest.Manifest{Tenant: tenant, Version: 1}
 	if m := c.manifests[tenant]; m != nil {
 		next.Version, next.Blocks = m.Version+1, slices.Clone(m.Blocks)
+		next.Deletions, next.NextDeletion = m.Deletions, m.NextDeletion
 	}
 	b.AddedVersion = next.Version
 	next.Blocks = append(next.Blocks, b)

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/duramendb/duramen/ingester/activeseries"
+	"github.com/duramendb/duramen/ingester/deletions"
 	"github.com/duramendb/duramen/ingester/metadata"
 	"github.com/duramendb/duramen/ingester/origins"
 	"github.com/duramendb/duramen/ingester/recovery"
@@ -35,7 +36,7 @@ const (
 	tenantClosed tenantState = iota
 	tenantOpening
 	tenantOpen
-	tenantReopening // rejects writes and queries; follows a failed write, a head reset or a limit change
+	tenantReopening // rejects writes and queries; follows a failed write, a head reset, a seal or a limit change
 	tenantClosing
 )
 
@@ -73,7 +74,10 @@ type tenantDB struct {
 	// open.
 	shippedUpTo atomic.Int64
 	blocks      *shipper.LocalBlocks // set by the first open; opens never run concurrently
+	deletions   *deletions.Tracker   // set like blocks
 	inventory   inventoryFile
+	// sealing is set from beginSeal until the first attempt to reopen the TSDB has ended. mu guards changes.
+	sealing atomic.Bool
 	// unsynced is set after a failed WAL sync, until an open has rewritten the newest segments.
 	unsynced atomic.Bool
 	// switchingST is set while the TSDB is reopened to apply the limit start_timestamps, until the
@@ -109,9 +113,10 @@ type tsdbInstance struct {
 	reads     openReads
 	blocks    *shipper.LocalBlocks
 	report    recovery.Report
-	// lateWrites and active have their own locks.
-	lateWrites lateWrites
-	active     activeseries.Tracker
+	active    activeseries.Tracker // has its own lock
+	// manifestRead and checkedDeletion keep learnDeletionsBefore from repeating its bucket requests.
+	manifestRead    atomic.Bool
+	checkedDeletion atomic.Int64
 	// blocksAtOpen holds the blocks that the inventory (the list of expected files) contained when
 	// the TSDB was opened. It shows which blocks were already uploaded, until the manifest has been
 	// read.
@@ -197,6 +202,14 @@ func (t *tenantDB) acquire(ctx context.Context) (*tsdbInstance, error) {
 		case t.state == tenantOpen:
 			t.handles++
 			return t.instance, nil
+		case t.state == tenantReopening && t.sealing.Load():
+			wait, cancel := context.WithTimeout(ctx, sealWait)
+			err := t.awaitSeal(wait)
+			cancel()
+			if err != nil {
+				return nil, unavailable(errReopening, time.Second)
+			}
+			continue
 		case t.state == tenantReopening && t.switchingST.Load():
 			return nil, unavailable(errSwitchingST, time.Second)
 		case t.state == tenantReopening:
@@ -276,6 +289,7 @@ func (t *tenantDB) endTransition(s tenantState, inst *tsdbInstance, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.state, t.instance, t.openErr = s, inst, err
+	t.sealing.Store(false)
 	if err != nil {
 		t.retryAt = t.ing.now().Add(openRetryDelay)
 	}
@@ -326,6 +340,10 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 				"tenant", t.id, "err", err)
 		}
 		t.blocks = blocks
+	}
+
+	if err := t.openDeletions(); err != nil {
+		return nil, err
 	}
 
 	walID, err := logID(t.dir)
@@ -494,6 +512,10 @@ func (t *tenantDB) reopen(ctx context.Context, closeOld func(context.Context) er
 		}
 
 		t.ing.log.Error("reopening the TSDB of a tenant failed", "tenant", t.id, "err", err)
+		t.mu.Lock()
+		t.sealing.Store(false)
+		t.broadcast()
+		t.mu.Unlock()
 		select {
 		case <-time.After(backoff):
 		case <-ctx.Done():

@@ -2,7 +2,9 @@ package ingester
 
 import (
 	"context"
+	"path/filepath"
 
+	"github.com/oklog/ulid/v2"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/duramendb/duramen/chunkstore/block"
@@ -69,6 +71,18 @@ func (i *Ingester) upload(ctx context.Context, bkt bucket.Bucket, tenant, dir, w
 		return manifest.Block{}, ctx.Err()
 	}
 	defer i.gc.begin()()
-	return block.UploadWithOptions(ctx, bkt, tenant, dir,
-		block.Options{Writer: writer, TenantLabel: i.cfg.CortexTenantLabel})
+
+	opts := block.Options{Writer: writer, TenantLabel: i.cfg.CortexTenantLabel}
+	id, err := ulid.Parse(filepath.Base(dir))
+	if err != nil {
+		return manifest.Block{}, err
+	}
+	m, err := i.catalog.Current(ctx, tenant)
+	if err != nil {
+		return manifest.Block{}, err
+	}
+	if t := i.tenants.get(tenant); t != nil {
+		opts.DeletedThrough = t.deletions.State().CursorOf(id).DeletedThrough(m)
+	}
+	return block.UploadWithOptions(ctx, bkt, tenant, dir, opts)
 }

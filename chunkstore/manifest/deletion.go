@@ -19,8 +19,8 @@ const RememberDeletions = 30 * 24 * time.Hour
 // Deletion is a request to delete the samples of matching series in [MinTime, MaxTime]. Queries
 // hide the samples immediately, and compactors erase them from the blocks later.
 //
-// The request covers the blocks that the manifest listed when it was made, and all samples that pass
-// through ingesters. It excludes blocks that are backfilled later. See Manifest.DeletionCursor.
+// The request covers only the samples that existed when it was made. Block.DeletedThrough exempts the
+// blocks of later samples. See Manifest.DeletionCursor.
 type Deletion struct {
 	// ID identifies the deletion within its tenant. IDs start at 1 and are never reused.
 	ID uint64 `json:"id"`
@@ -49,8 +49,9 @@ type Deletion struct {
 // only block metadata, such as the time range, and does not evaluate the series selectors.
 func (d *Deletion) Affects(b *Block) bool {
 	// The remainder of a cancelled deletion affects only blocks that ingesters uploaded after the
-	// cancellation.
-	if d.RemainderOf != 0 && !(b.FromIngester() && b.AddedVersion >= d.CancelledIn) {
+	// cancellation, and only those that the cancelled deletion would have affected.
+	late := b.FromIngester() && b.AddedVersion >= d.CancelledIn
+	if d.RemainderOf != 0 && (!late || d.RemainderOf <= b.DeletedThrough) {
 		return false
 	}
 	return d.ID > b.DeletedThrough && b.Overlaps(d.MinTime, d.MaxTime) && !b.importedAfter(d.CreatedAt)

@@ -9,13 +9,13 @@ import (
 // LastDeletion returns the ID of the newest series deletion that was ever recorded, or 0.
 func (m *Manifest) LastDeletion() uint64 { return max(1, m.NextDeletion) - 1 }
 
-// DeletionCursor returns the DeletedThrough value for a block that m does not list yet. All deletions
-// of m are older than the block's arrival, so they cover only the samples that the tenant already had.
-// The result depends on no clock. See decision 0075.
+// DeletionCursor returns the DeletedThrough value for a block that m does not list yet. A deletion covers
+// only the samples that the tenant already had. The result depends on no clock, because the times of
+// blocks and objects come from other machines, and copy tools change them. See chunkstore/docs/manifest.md.
 func (m *Manifest) DeletionCursor(b *Block) uint64 {
 	switch {
 	case b.FromIngester():
-		return 0
+		return min(b.DeletedThrough, m.LastDeletion()) // The manifest may be older than the value in meta.json.
 	case b.FromCompactor():
 		return b.DeletedThrough // The value comes from meta.json.
 	case b.FromUpload() || len(m.Deletions) == 0:

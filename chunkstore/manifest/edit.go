@@ -161,7 +161,7 @@ func addEdit(b Block, scope *sourceScope, added *AddResult) edit {
 		case d.next.PredatesTenantDeletion(&b):
 			*added = AddResult{d.version(), true}
 		default:
-			if b.FromUpload() {
+			if b.FromUpload() || b.FromIngester() {
 				b.DeletedThrough = d.next.DeletionCursor(&b)
 			}
 			d.addBlock(b)

@@ -55,7 +55,12 @@ func (o *Owner) accept(ctx context.Context, c *tenantState, m *Manifest) error {
 	if err := o.trackHistory(ctx, c, m); err != nil {
 		return err
 	}
-	c.current.Store(m)
+	// duramenctl is no member of the cluster, so the first process that finds its upload announces it.
+	old := c.current.Swap(m)
+	isNewUpload := func(b Block) bool { return b.FromUpload() && b.AddedVersion > old.Version }
+	if old != nil && slices.ContainsFunc(m.Blocks, isNewUpload) {
+		o.notifyChange(m)
+	}
 	return nil
 }
 

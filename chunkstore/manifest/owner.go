@@ -72,8 +72,8 @@ type OwnerOptions struct {
 }
 
 // OnChange registers fn to be called whenever this Owner has written a new version of a tenant's
-// manifest. Several callbacks can be registered. fn must not block or call the Owner. OnChange must be
-// called before the Owner is used.
+// manifest, or has read one with a new upload. Several callbacks can be registered. fn must not block or
+// call the Owner. OnChange must be called before the Owner is used.
 func (o *Owner) OnChange(fn func(tenantID string, version uint64)) {
 	o.onChange = append(o.onChange, fn)
 }

@@ -12,7 +12,7 @@ import (
 // ForAnyBlock returns the deletions in s that affect at least one of the blocks, or nil if there are none.
 // It keeps the retention rules.
 func (s *Set) ForAnyBlock(blocks []*manifest.Block) *Set {
-	return s.filter(func(d *manifest.Deletion) bool { return slices.ContainsFunc(blocks, d.Affects) })
+	return s.Only(func(d *manifest.Deletion) bool { return slices.ContainsFunc(blocks, d.Affects) })
 }
 
 // Splits reports whether s may hide some, but not all, of the samples that a series has in the
@@ -21,7 +21,7 @@ func (s *Set) Splits(mint, maxt int64, blocks []*manifest.Block) bool {
 	if s.RetentionSplits(mint, maxt) {
 		return true
 	}
-	return s.WithRetention(nil, 0).InRange(mint, maxt).filter(func(d *manifest.Deletion) bool {
+	return s.WithRetention(nil, 0).InRange(mint, maxt).Only(func(d *manifest.Deletion) bool {
 		spares := func(b *manifest.Block) bool { return !d.Affects(b) }
 		return d.MinTime > mint || d.MaxTime < maxt || slices.ContainsFunc(blocks, spares)
 	}) != nil

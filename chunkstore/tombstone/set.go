@@ -11,6 +11,7 @@ package tombstone
 
 import (
 	"context"
+	"iter"
 	"math"
 	"slices"
 
@@ -117,17 +118,17 @@ func requiredLabel(matchers []*labels.Matcher) (name string, values []string) {
 
 // ForBlock returns the series deletion requests in s that affect block b, or nil if there are none.
 func (s *Set) ForBlock(b *manifest.Block) *Set {
-	return s.since(b.MinTime).filter(func(d *manifest.Deletion) bool { return d.Affects(b) })
+	return s.since(b.MinTime).Only(func(d *manifest.Deletion) bool { return d.Affects(b) })
 }
 
 // InRange returns the subset of deletions that overlap the closed interval [mint, maxt], or nil if
 // there are none. Times are in milliseconds since the Unix epoch.
 func (s *Set) InRange(mint, maxt int64) *Set {
-	return s.since(mint).filter(func(d *manifest.Deletion) bool { return d.MinTime <= maxt && mint <= d.MaxTime })
+	return s.since(mint).Only(func(d *manifest.Deletion) bool { return d.MinTime <= maxt && mint <= d.MaxTime })
 }
 
-// filter returns the wanted deletions of s, and all its retention rules.
-func (s *Set) filter(wanted func(*manifest.Deletion) bool) *Set {
+// Only returns the wanted deletions of s, and all its retention rules.
+func (s *Set) Only(wanted func(*manifest.Deletion) bool) *Set {
 	if s == nil {
 		return nil
 	}
@@ -144,6 +145,23 @@ func (s *Set) filter(wanted func(*manifest.Deletion) bool) *Set {
 		return (*Set)(nil).WithRetention(s.rules, s.now)
 	default:
 		return newSet(s.deletions, selectors).WithRetention(s.rules, s.now)
+	}
+}
+
+// OnlyRetention returns the retention rules of s without its deletions.
+func (s *Set) OnlyRetention() *Set { return s.Only(func(*manifest.Deletion) bool { return false }) }
+
+// Selectors yields each selector of s with its deletion, in deletion order. The caller must modify neither.
+func (s *Set) Selectors() iter.Seq2[*manifest.Deletion, []*labels.Matcher] {
+	return func(yield func(*manifest.Deletion, []*labels.Matcher) bool) {
+		if s == nil {
+			return
+		}
+		for _, each := range s.selectors {
+			if !yield(&s.deletions[each.deletion], each.matchers) {
+				return
+			}
+		}
 	}
 }
 

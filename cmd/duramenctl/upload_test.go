@@ -462,16 +462,13 @@ func TestNotQueryableInTime(t *testing.T) {
 	require.Contains(t, errs, "broken")
 }
 
-// TestRecentSamplesAreNotPolled checks that the command does not wait for samples that are too
-// recent to be read from the bucket.
-func TestRecentSamplesAreNotPolled(t *testing.T) {
+func TestRecentSamplesArePolled(t *testing.T) {
 	w := newUploadFixture(t)
 	w.add(time.Now().Add(-time.Hour), time.Minute)
 	s := newQueryServer(t, func(int) (int, string) { return 200, emptyMatrix })
-	code, out, errs := runUpload(t, w.bucketFlag, "-tenant=team-a", "-url="+s.URL, w.local)
-	require.Equal(t, cli.ExitOK, code, errs)
-	require.Contains(t, out, "1 blocks may not be queryable until their samples are 11 hours old")
-	require.Zero(t, s.requests)
+	code, _, errs := runUpload(t, w.bucketFlag, "-tenant=team-a", "-url="+s.URL, "-wait=1ms", w.local)
+	require.Equal(t, cli.ExitCheckFailed, code)
+	require.Contains(t, errs, "not queryable")
 }
 
 func TestUploadResumesAfterInterruption(t *testing.T) {

@@ -222,7 +222,8 @@ func (s *scan) report(before *manifest.Manifest, c *manifest.Change) {
 		s.log.Info("block adopted: found in the bucket and added to the manifest (the tenant's block list)",
 			"tenant", s.tenant, "block", b.ULID, "writer", b.Writer, "level", b.Level, "mint", b.MinTime,
 			"maxt", b.MaxTime, "bytes", b.SizeBytes)
-		if d := before.DeletionsIn(b.MinTime, b.MaxTime); len(d) > 0 && d[0].ID <= b.DeletedThrough {
+		if d := before.DeletionsIn(b.MinTime, b.MaxTime); len(d) > 0 && d[0].ID <= b.DeletedThrough &&
+			!b.FromIngester() {
 			s.log.Warn("an earlier series deletion does not cover an adopted block; repeat the deletion if it should",
 				"tenant", s.tenant, "block", b.ULID, "deletion", d[0].ID)
 		}

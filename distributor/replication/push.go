@@ -3,6 +3,7 @@ package replication
 import (
 	"context"
 	"errors"
+	"math"
 	"sync"
 	"time"
 
@@ -29,22 +30,25 @@ type push struct {
 	timer    *time.Timer
 	signal   chan struct{} // wakes the goroutine that runs wait
 
-	cache      *seriesCache
-	cacheEpoch uint64
-	placement  *placement
-	handles    []handle // one for each series of the batch
-	created    []handle // entries that this push has added to the cache
-	labeled    []labeledSeries
-	unplaced   []int32       // indexes of series whose cache entries have an outdated placement
-	tsdbs      []tsdbEpoch   // TSDB state at the start of routing, indexed by member number
-	filling    []*subrequest // subrequests that are being filled, indexed by member number
-	prefetched uint32
+	cache        *seriesCache
+	cacheEpoch   uint64
+	placement    *placement
+	handles      []handle // one for each series of the batch
+	created      []handle // entries that this push has added to the cache
+	labeled      []labeledSeries
+	unplaced     []int32       // indexes of series whose cache entries have an outdated placement
+	tsdbs        []tsdbEpoch   // TSDB state at the start of routing, indexed by member number
+	filling      []*subrequest // subrequests that are being filled, indexed by member number
+	prefetched   uint32
+	sentDeletion int64 // Batch.LastDeletion of the subrequests
 
 	mu          sync.Mutex
 	tracker     tracker
 	subrequests []*subrequest
 	refCount    int  // number of in-flight subrequests, plus one until the attempt ends
 	ended       bool // true after the attempt has ended
+	// minDeletion and maxDeletion bound PushResult.LastDeletion of the responses.
+	minDeletion, maxDeletion int64
 }
 
 // attempt makes one attempt to replicate a batch. It splits the batch into one subrequest per
@@ -76,6 +80,8 @@ func (r *Replicator) attempt(
 	}()
 
 	p.cache = r.caches.Get(tenantID, p.minute)
+	p.sentDeletion = p.cache.lastDeletion.Load()
+	p.minDeletion, p.maxDeletion = math.MaxInt64, 0
 	if r.inflight.Load() >= r.cfg.MaxInflightBytes || p.cache.inflight.Load() >= r.tenantShare() {
 		return unavailable(errInflight)
 	}
@@ -94,7 +100,23 @@ func (r *Replicator) attempt(
 	if err := p.wait(ctx); err != nil {
 		return err
 	}
+	if p.missedDeletion() {
+		return errReroute
+	}
 	return p.fillResult(res)
+}
+
+// missedDeletion reports whether a replica has handled samples without knowing a series deletion that could cover
+// them. That deletion would later hide the replica's copies, so the write must be repeated with Batch.LastDeletion.
+// Every quorum includes a replica that knows all confirmed deletions.
+func (p *push) missedDeletion() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.maxDeletion <= max(p.minDeletion, p.sentDeletion) || !p.b.HasSampleUpTo(p.maxDeletion) {
+		return false
+	}
+	p.cache.lastDeletion.Store(max(p.cache.lastDeletion.Load(), p.maxDeletion))
+	return true
 }
 
 // ringPoll is how often a push checks for a ring update while the ring has too few writable zones.
@@ -138,6 +160,7 @@ func (p *push) send(subrequests []*subrequest) {
 func (p *push) recordResponse(s *subrequest, res *ingesterapi.PushResult, err error) {
 	if s.err = err; err == nil {
 		p.tracker.recordResponse(s.items, &s.batch, res)
+		p.minDeletion, p.maxDeletion = min(p.minDeletion, res.LastDeletion), max(p.maxDeletion, res.LastDeletion)
 	} else {
 		s.retryAt = time.Now().Add(backoff(s.attempts))
 		s.attempts++

@@ -61,6 +61,7 @@ func (p *push) subrequestFor(number uint32) *subrequest {
 	s.tsdbEpoch = p.tsdbs[number]
 	s.batch.TSDBEpoch, s.batch.InOrderOnly = s.tsdbEpoch.epoch, p.b.InOrderOnly
 	s.batch.HasOrigins = p.b.HasOrigins
+	s.batch.LastDeletion = p.sentDeletion
 	s.batch.RecordEpoch = p.placement.snapshot.ring.Epoch()
 	p.filling[number] = s
 	p.subrequests = append(p.subrequests, s)

@@ -80,6 +80,8 @@ type slab struct {
 // cache hit does not allocate.
 type seriesCache struct {
 	inflight atomic.Int64 // bytes of the tenant's subrequests that await a response
+	// lastDeletion is the newest series deletion that some replica has missed. See push.missedDeletion.
+	lastDeletion atomic.Int64
 
 	id          string
 	rf          int

@@ -49,14 +49,15 @@ type queueKey struct {
 type queuedSection struct {
 	queueKey
 
-	data        []byte             // the encoded section, if it came over the network
-	batch       *ingesterapi.Batch // the batch itself, if the client is in this process
-	tsdbEpoch   uint64
-	recordEpoch uint64
-	deadline    time.Time
-	span        tracing.Span // lasts from arrival to response
-	result      ingesterapi.PushResult
-	done        func(*ingesterapi.PushResult, error) // the result is valid only during the call
+	data         []byte             // the encoded section, if it came over the network
+	batch        *ingesterapi.Batch // the batch itself, if the client is in this process
+	tsdbEpoch    uint64
+	recordEpoch  uint64
+	lastDeletion int64
+	deadline     time.Time
+	span         tracing.Span // lasts from arrival to response
+	result       ingesterapi.PushResult
+	done         func(*ingesterapi.PushResult, error) // the result is valid only during the call
 }
 
 // size returns the size in bytes of a batch of samples that is waiting in the queue. For an encoded
@@ -250,6 +251,7 @@ func (c *batcher) store(w *combinedPush, sections []*queuedSection) (err error) 
 			return err
 		}
 		b.TSDBEpoch = max(b.TSDBEpoch, s.tsdbEpoch) // The epochs are equal, or one of them is 0.
+		b.LastDeletion = max(b.LastDeletion, s.lastDeletion)
 		w.ends = append(w.ends, len(b.Series))
 		if s.deadline.After(latest) {
 			latest = s.deadline
@@ -349,12 +351,13 @@ func (l *Local) Send(
 	}
 
 	s := &queuedSection{
-		batch:       b,
-		queueKey:    queueKey{tenantID, b.InOrderOnly},
-		tsdbEpoch:   b.TSDBEpoch,
-		recordEpoch: b.RecordEpoch,
-		deadline:    deadlineOf(ctx),
-		done:        done,
+		batch:        b,
+		queueKey:     queueKey{tenantID, b.InOrderOnly},
+		tsdbEpoch:    b.TSDBEpoch,
+		recordEpoch:  b.RecordEpoch,
+		lastDeletion: b.LastDeletion,
+		deadline:     deadlineOf(ctx),
+		done:         done,
 	}
 	_, s.span = tracing.Start(ctx, "ingester.section")
 	l.batcher.put(s)

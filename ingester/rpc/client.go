@@ -227,13 +227,13 @@ func (p *Peer) unreachable(err error) error {
 //   - the sequence number of the batch,
 //   - four bytes for the timeout, which setTimeout fills in later,
 //   - b.TSDBEpoch, which lets the ingester detect series IDs from before its TSDB was reopened,
-//   - b.RecordEpoch,
+//   - b.RecordEpoch and b.LastDeletion,
 //   - the parent trace span, if the request is traced,
 //   - the tenant ID.
 func appendHeader(ctx context.Context, frame []byte, number uint64, tenantID string, b *ingesterapi.Batch) []byte {
 	frame = append(binary.AppendUvarint(frame, number), 0, 0, 0, 0)
 	frame = binary.LittleEndian.AppendUint64(frame, b.TSDBEpoch)
-	frame = binary.AppendUvarint(frame, b.RecordEpoch)
+	frame = binary.AppendVarint(binary.AppendUvarint(frame, b.RecordEpoch), b.LastDeletion)
 	if parent := tracing.Current(ctx).Parent(); parent != (tracing.Parent{}) {
 		frame = rpcframe.AppendText(frame, string(parent[:]))
 	} else {

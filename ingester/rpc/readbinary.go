@@ -38,6 +38,7 @@ func (r *readRequest) binary() seriesrpc.BinaryRequest {
 	for _, v := range [...]int64{r.Pinned.Cut, r.MinTime, r.MaxTime} {
 		b = binary.AppendVarint(b, v)
 	}
+	b = rpcframe.AppendText(b, r.Pinned.Deletions)
 	if h := r.SelectHints; h != nil {
 		for _, v := range [...]int64{h.Start, h.End, h.Step, int64(h.Limit)} {
 			b = binary.AppendVarint(b, v)
@@ -65,6 +66,7 @@ func (r *readRequest) UnmarshalBinary(data []byte) error {
 		Key: d.Uvarint(), Partitions: ingesterapi.Partitions(d.Uvarint()), Only: flags&flagDigestOnly != 0,
 	}
 	r.Pinned.Cut, r.MinTime, r.MaxTime = d.Varint(), d.Varint(), d.Varint()
+	r.Pinned.Deletions = d.Text()
 	if flags&flagHints != 0 {
 		r.SelectHints = &storage.SelectHints{
 			Start: d.Varint(), End: d.Varint(), Step: d.Varint(), Limit: int(d.Varint()),

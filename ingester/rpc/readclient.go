@@ -89,6 +89,7 @@ func fetch[T any](ctx context.Context, r *Reader, method, tenantID string, reque
 func (r *Reader) Plan(ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64) (
 	ingesterapi.Coverage, error,
 ) {
+	pinned.Deletions = "" // Plan reads no samples.
 	request := newReadRequest(pinned, mint, maxt).binary()
 	call, err := r.rpc.Open(r.outgoing(ctx, tenantID), r.address, methodPlan, request)
 	if err == nil {

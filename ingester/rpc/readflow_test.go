@@ -18,6 +18,7 @@ import (
 	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/internal/rpc/seriesrpc"
 	"github.com/duramendb/duramen/test/poll"
 )
 
@@ -275,8 +276,11 @@ func TestSelectOpensNoQuerierBeforeFirstCommand(t *testing.T) {
 	counted := &countedIngester{Ingester: newIngester(t, false)}
 	w := startWire(t, counted, nil)
 	// Only a stream of its own can end the server's wait with CloseSend.
+	service := readService()
+	service.ReusesStreams = false
 	request := newReadRequest(everything, 0, 1)
-	_, err := w.client.rpc.Open(w.outgoing(t.Context(), "a"), w.address, methodSelect, request)
+	_, err := seriesrpc.NewClient(service, w.conns, "", nil).
+		Open(w.outgoing(t.Context(), "a"), w.address, methodSelect, request)
 	require.ErrorContains(t, err, "receive from the client")
 
 	counted.mu.Lock()

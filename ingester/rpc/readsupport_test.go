@@ -57,6 +57,8 @@ func (c *memoryManifests) Current(_ context.Context, tenant string) (*manifest.M
 
 func (*memoryManifests) NewestVersion(string) uint64 { return 0 }
 
+func (*memoryManifests) Summary(string) *manifest.Manifest { return nil }
+
 func (c *memoryManifests) Refresh(ctx context.Context, tenantID string) (*manifest.Manifest, error) {
 	return c.Current(ctx, tenantID)
 }

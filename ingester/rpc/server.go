@@ -189,7 +189,7 @@ func (p *serverStream) receive() error {
 			section.deadline = arrived.Add(time.Duration(binary.LittleEndian.Uint32(fixed)) * time.Millisecond)
 			section.tsdbEpoch = binary.LittleEndian.Uint64(fixed[4:])
 		}
-		section.recordEpoch = d.Uvarint()
+		section.recordEpoch, section.lastDeletion = d.Uvarint(), d.Varint()
 		var parent tracing.Parent
 		copy(parent[:], d.Text())
 		section.tenant = d.Text()

@@ -63,7 +63,7 @@ func TestFilteredMatchersSelectTheSameAsPrometheus(t *testing.T) {
 
 		reference, err := db.Querier(times[0], times[1])
 		require.NoError(t, err)
-		q, err := opener.Open(db, times[0], times[1])
+		q, err := opener.Open(db, times[0], times[1], nil)
 		require.NoError(t, err)
 
 		var want, got []string
@@ -114,7 +114,7 @@ func TestMatchingStopsAfterCancellation(t *testing.T) {
 		},
 	} {
 		for _, times := range timeRanges[:4] {
-			q, err := opener.Open(db, times[0], times[1])
+			q, err := opener.Open(db, times[0], times[1], nil)
 			require.NoError(t, err)
 			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Millisecond)
 			began := cputime.Used()
@@ -132,7 +132,7 @@ func TestMatchingStopsAfterCancellation(t *testing.T) {
 // Without the mark, an expensive matcher would visit all series instead of all values.
 func TestHeadWithoutOutOfOrderSamplesUsesItsIndex(t *testing.T) {
 	db, opener := openDB(t, "")
-	q, err := opener.Open(db, 300, 400)
+	q, err := opener.Open(db, 300, 400, nil)
 	require.NoError(t, err)
 	require.NoError(t, q.Close())
 	require.IsType(t, matchingQuerier{}, q.(*tsdbQuerier).head)

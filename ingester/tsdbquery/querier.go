@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"sync"
 
+	"github.com/oklog/ulid/v2"
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/tsdb"
@@ -59,12 +60,15 @@ func (o *Opener) OpenBlock(b tsdb.BlockReader, mint, maxt int64) (storage.ChunkQ
 	return storage.NoopChunkedQuerier(), nil
 }
 
+// Filter changes the series of one block before they are merged with the others. The head has the zero ULID.
+type Filter func(ctx context.Context, block ulid.ULID, set storage.ChunkSeriesSet) storage.ChunkSeriesSet
+
 // Open returns a querier over the head and the blocks of db. mint and maxt are inclusive, in
-// milliseconds. The caller must close the querier.
-func (o *Opener) Open(db *tsdb.DB, mint, maxt int64) (storage.ChunkQuerier, error) {
+// milliseconds. The filter applies to Select, and may be nil. The caller must close the querier.
+func (o *Opener) Open(db *tsdb.DB, mint, maxt int64, filter Filter) (storage.ChunkQuerier, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	q := &tsdbQuerier{mint: mint, maxt: maxt}
+	q := &tsdbQuerier{mint: mint, maxt: maxt, filter: filter}
 	late := overlapsOutOfOrder(db.Head(), mint, maxt) // A compaction can reset the range during the next call.
 	o.opening = q
 	head, err := db.ChunkQuerier(mint, maxt)
@@ -102,6 +106,7 @@ type tsdbQuerier struct {
 	head       storage.ChunkQuerier // empty if the time range ends before the head
 	blocks     []*blockQuerier
 	mint, maxt int64
+	filter     Filter
 }
 
 // Select implements storage.ChunkQuerier. It returns whole chunks, which may contain samples
@@ -120,6 +125,12 @@ func (q *tsdbQuerier) Select(ctx context.Context, sorted bool, hints *storage.Se
 	sets := []storage.ChunkSeriesSet{head}
 	for _, b := range q.blocks {
 		sets = append(sets, b.selectSeries(ctx, &selectHints, &head.lastLabels, matchers))
+	}
+	if q.filter != nil {
+		sets[0] = q.filter(ctx, ulid.ULID{}, head)
+		for i, b := range q.blocks {
+			sets[i+1] = q.filter(ctx, b.block.Meta().ULID, sets[i+1])
+		}
 	}
 	return samplemerge.Sets(sets, selectHints.Limit)
 }

@@ -46,6 +46,9 @@ type Batch struct {
 	HasOrigins bool
 	// RecordEpoch is the epoch of the membership record with which the batch was routed.
 	RecordEpoch uint64
+	// LastDeletion is a PushResult.LastDeletion of another replica, or 0. An ingester that does not know this
+	// deletion must read the manifest before it stores a sample that the deletion could cover.
+	LastDeletion int64
 	// Previous is set if the batch resends stale series with their labels. It is not encoded.
 	Previous PreviousRefs
 }
@@ -104,6 +107,16 @@ func (b *Batch) Start(i int) (float, histogram, exemplar int) {
 	}
 	s := &b.Series[i-1]
 	return s.FloatsEnd, s.HistogramsEnd, s.ExemplarsEnd
+}
+
+// HasSampleUpTo reports whether b has a float or histogram sample with a timestamp of at most t.
+func (b *Batch) HasSampleUpTo(t int64) bool {
+	for i := range b.Floats {
+		if b.Floats[i].T <= t {
+			return true
+		}
+	}
+	return slices.ContainsFunc(b.Histograms, func(h Histogram) bool { return h.T <= t })
 }
 
 // Series identifies one series in a Batch, and records the index at which its samples end in the
@@ -171,6 +184,9 @@ type PushResult struct {
 	// TSDBEpoch is the current epoch of the tenant's TSDB. Series references are valid until it
 	// changes.
 	TSDBEpoch uint64
+	// LastDeletion is the creation time of the tenant's newest series deletion that the ingester knew before
+	// the push, in milliseconds since the Unix epoch, or 0. No deletion covers a later sample.
+	LastDeletion int64
 	// Restarts is the number of TSDB epoch changes that this process has observed on the replicas.
 	// After a change, the replicas may have lost metadata that was sent earlier. The field is local
 	// to the process and is not encoded.

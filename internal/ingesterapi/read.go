@@ -25,6 +25,9 @@ type PinnedManifest struct {
 	Version uint64
 	// Cut is the boundary between bucket and ingesters, in milliseconds since the Unix epoch.
 	Cut int64
+	// Deletions is the result of tombstone.Set.Encode for the series deletions in the query's time range. The
+	// ingester must omit the deleted samples, because only it knows which samples arrived after a deletion.
+	Deletions string `json:"-"`
 }
 
 // Coverage describes which samples an ingester still has on its disk. Ingesters delete local blocks

@@ -23,7 +23,7 @@ func (r *PushResult) Part(b *Batch, from, to int) PushResult {
 	endFloats, endHistograms, endExemplars := b.Start(to)
 	p := PushResult{
 		TSDBEpoch: r.TSDBEpoch, Floats: endFloats - floats, Histograms: endHistograms - histograms,
-		Exemplars: min(r.Exemplars, endExemplars-exemplars),
+		Exemplars: min(r.Exemplars, endExemplars-exemplars), LastDeletion: r.LastDeletion,
 	}
 	// r counts stored exemplars only for the whole batch, so subtract those attributed to this
 	// subset.
@@ -81,6 +81,7 @@ const repeatedDetail = "\x00"
 // present, so they are simply encoded with package gob.
 func AppendResult(dst []byte, r *PushResult) ([]byte, error) {
 	dst = binary.LittleEndian.AppendUint64(dst, r.TSDBEpoch)
+	dst = binary.AppendVarint(dst, r.LastDeletion)
 	for _, n := range [...]int{r.Floats, r.Histograms, r.Exemplars, len(r.Refs)} {
 		dst = binary.AppendUvarint(dst, uint64(n))
 	}
@@ -123,6 +124,7 @@ func DecodeResult(data []byte, r *PushResult) error {
 	if epoch := d.Bytes(8); epoch != nil {
 		r.TSDBEpoch = binary.LittleEndian.Uint64(epoch)
 	}
+	r.LastDeletion = d.Varint()
 	r.Floats, r.Histograms, r.Exemplars = d.Number(maxSamples), d.Number(maxSamples), d.Number(maxSamples)
 
 	n := d.Number(maxSeries)

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -73,6 +74,10 @@ func (a *API) deleteSeries(r *http.Request, tenantID string) (any, error) {
 	}
 	a.log.Info("series deletion recorded", "tenant", tenantID, "deletion", recorded.ID, "selectors", recorded.Selectors,
 		"min_time", recorded.MinTime, "max_time", recorded.MaxTime)
+	if err := a.announceDeletions(r.Context(), tenantID); err != nil {
+		return nil, errkind.New(errkind.Unavailable, "deletion %d is recorded, but it may also hide samples that are "+
+			"written later: %w; repeat the request before you write into the range", recorded.ID, err)
+	}
 	return nil, nil
 }
 
@@ -242,7 +247,15 @@ func (a *API) cancelDeletion(r *http.Request, tenantID string) (any, error) {
 		return nil, err
 	}
 	a.log.Info("series deletion canceled", "tenant", tenantID, "deletion", id)
+	_ = a.announceDeletions(r.Context(), tenantID) // The announcement only speeds up the other queriers.
 	return nil, nil
+}
+
+func (a *API) announceDeletions(ctx context.Context, tenantID string) error {
+	if a.opts.AnnounceDeletions == nil {
+		return nil
+	}
+	return a.opts.AnnounceDeletions(ctx, tenantID)
 }
 
 func invalidParameter(name string, err error) error {

@@ -113,6 +113,8 @@ type Limits interface {
 
 // Options describe the process that serves the API. All fields are optional.
 type Options struct {
+	// AnnounceDeletions makes the ingesters read the tenant's series deletions. It may be nil.
+	AnnounceDeletions func(ctx context.Context, tenantID string) error
 	// RemoteReadSampleLimit limits the samples in a non-streamed remote read response. 0 means 50 million, as in
 	// Prometheus.
 	RemoteReadSampleLimit int

@@ -7,10 +7,12 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/tsdb"
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/chunkstore/tombstone"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
@@ -35,7 +37,29 @@ func (f *Recent) ChunkQuerier(
 	}
 	q.TB, q.Mint, q.Maxt = f.TB, mint, maxt
 	f.Opened = append(f.Opened, q)
-	return q, held, nil
+	filtered, err := withoutDeleted(q, view)
+	return filtered, held, err
+}
+
+// withoutDeleted applies the deletions of view to all samples of q.
+func withoutDeleted(q storage.ChunkQuerier, view ingesterapi.PinnedManifest) (storage.ChunkQuerier, error) {
+	hidden, err := tombstone.Decode(view.Deletions)
+	if hidden == nil {
+		return q, err
+	}
+	return filteredQuerier{q, hidden}, nil
+}
+
+type filteredQuerier struct {
+	storage.ChunkQuerier
+
+	hidden *tombstone.Set
+}
+
+func (q filteredQuerier) Select(
+	ctx context.Context, sorted bool, hints *storage.SelectHints, matchers ...*labels.Matcher,
+) storage.ChunkSeriesSet {
+	return q.hidden.FilterChunks(ctx, q.ChunkQuerier.Select(ctx, sorted, hints, matchers...))
 }
 
 // EmptyRecent is a fake ingester without samples. It is safe for concurrent use.
@@ -57,12 +81,15 @@ type TSDBRecent struct {
 
 // ChunkQuerier implements tiered.Recent.
 func (r *TSDBRecent) ChunkQuerier(
-	_ context.Context, _ string, _ ingesterapi.PinnedManifest, mint, maxt int64,
+	_ context.Context, _ string, view ingesterapi.PinnedManifest, mint, maxt int64,
 ) (storage.ChunkQuerier, ingesterapi.Coverage, error) {
 	if r.Err != nil {
 		return nil, ingesterapi.Coverage{}, r.Err
 	}
 	q, err := r.DB.ChunkQuerier(mint, maxt)
+	if err == nil {
+		q, err = withoutDeleted(q, view)
+	}
 	return q, ingesterapi.Coverage{Floor: r.Floor, DeletedVersion: 1}, err
 }
 

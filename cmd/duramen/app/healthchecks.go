@@ -65,7 +65,6 @@ func (a *App) healthChecks() []health.Check {
 			add(admin.CheckZones, a.peerSync.CheckZones)
 		case "ingester":
 			add(admin.CheckDiskSpace, a.ingester.CheckSpace)
-			add("deleted ranges", a.ingester.CheckDeletedWrites)
 			add("local blocks", a.ingester.CheckBlocks)
 			add("metric metadata", a.ingester.CheckMetadata)
 			add("series writers", a.ingester.CheckWriters)

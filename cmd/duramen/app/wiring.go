@@ -304,6 +304,7 @@ func buildQuerier(a *App) (_ *service.Service, err error) {
 	opts.ClockCheck = a.clock.Check
 	opts.Rules = a.ruleEndpoints()
 	opts.Usage = a.usage
+	opts.AnnounceDeletions = func(ctx context.Context, id string) error { return a.admin.AnnounceDeletions(ctx, id) }
 	opts.AcceptsWrites = a.cfg.hasRole(roleDistributor)
 	opts.Metadata = metricmetadata.New(a.guardedBucket, a.limits, a.now, a.logger("querier"))
 	opts.Metadata.Accounts = a.accounts

@@ -98,9 +98,6 @@ again to resume after an interruption or to upload new blocks.
 A running Prometheus has not yet written its last 2 to 3 hours to a block. To include them, upload
 a snapshot (POST /api/v1/admin/tsdb/snapshot).
 
-Uploaded samples may not be queryable until they are 11 hours old, because queries expect more
-recent data on the ingesters.
-
 A series deletion does not cover later uploads. But samples that were deleted from a block stay
 deleted if you upload that block again, unless you add -as-new. The command warns in both cases.
 
@@ -159,10 +156,6 @@ func (s *uploadFlags) upload(ctx context.Context, b *target.Bucket, dirs []strin
 func Upload(ctx context.Context, b *target.Bucket, server *cli.Server, wait time.Duration, dir string) error {
 	return (&uploadFlags{server: *server, wait: wait, allowOverlap: true}).upload(ctx, b, []string{dir})
 }
-
-// QueryableBefore returns the time before which uploaded samples are visible to queries. Queries
-// read newer samples only from ingesters, not from the bucket.
-func QueryableBefore(now time.Time) time.Time { return now.Add(-ingesterWindow) }
 
 // longBlockRange is the block duration above which the command prints a notice. Longer blocks are
 // still uploaded.

@@ -307,32 +307,27 @@ func (u *uploader) finish(ctx context.Context) error {
 	return cli.CheckFailed(errors.Join(u.problems...))
 }
 
-const (
-	// ingesterWindow is the recent period for which queriers may read only from ingesters. It includes
-	// one extra minute for clock skew.
-	ingesterWindow = 11*time.Hour + time.Minute
-	// pollInterval is the delay between two queries for a block that is not queryable yet.
-	pollInterval = 500 * time.Millisecond
-)
+// pollInterval is the delay between two queries for a block that is not queryable yet.
+const pollInterval = 500 * time.Millisecond
 
 // errNotQueryable means that a query succeeded but did not return an uploaded sample.
 var errNotQueryable = errors.New("not queryable yet")
 
 // awaitQueryable waits until the uploaded blocks are visible to queries. It polls the server for
-// one sample of each block, until the -wait timeout expires. It skips blocks whose samples are all
-// so recent that queriers do not read them from the bucket yet.
+// one sample of each block, until the -wait timeout expires. It skips blocks that have only
+// stale markers.
 func (u *uploader) awaitQueryable(ctx context.Context) error {
-	now, recent := time.Now(), 0
+	now, checked := time.Now(), 0
 	for _, l := range u.listed {
-		series, at, err := findSample(ctx, l.dir, now.Add(-ingesterWindow).UnixMilli())
+		series, at, err := findSample(ctx, l.dir)
 		if err != nil {
 			return fmt.Errorf(
 				"cannot check that block %s is queryable: failed to read a sample from its local copy: %w", l.ULID, err)
 		}
 		if series.IsEmpty() {
-			recent++
 			continue
 		}
+		checked++
 		for {
 			err := u.querySample(ctx, l, series, at)
 			if err == nil {
@@ -348,25 +343,20 @@ func (u *uploader) awaitQueryable(ctx context.Context) error {
 		}
 	}
 
-	suffix := ""
-	if recent > 0 {
-		suffix = fmt.Sprintf("; %d blocks may not be queryable until their samples are 11 hours old", recent)
-	}
-	_, err := fmt.Fprintf(u.Env.Stdout, "queryable now: %s returned a sample from each of %d blocks%s\n",
-		u.server.URL, len(u.listed)-recent, suffix)
+	_, err := fmt.Fprintf(u.Env.Stdout, "queryable now: %s returned a sample from each of %d blocks\n",
+		u.server.URL, checked)
 	return err
 }
 
-// findSample searches the block in dir for any sample whose timestamp is less than the "before"
-// argument. It returns the sample's labels and timestamp, or empty labels if there is no such
-// sample. It skips stale markers, because queries do not return them.
-func findSample(ctx context.Context, dir string, before int64) (series labels.Labels, at int64, err error) {
+// findSample returns the labels and the timestamp of any sample of the block in dir, or empty labels if there
+// is none. It skips stale markers, because queries do not return them.
+func findSample(ctx context.Context, dir string) (series labels.Labels, at int64, err error) {
 	b, err := tsdb.OpenBlock(slog.New(slog.DiscardHandler), dir, nil, nil)
 	if err != nil {
 		return series, 0, err
 	}
 	defer func() { err = errors.Join(err, b.Close()) }()
-	q, err := tsdb.NewBlockQuerier(b, math.MinInt64, before-1)
+	q, err := tsdb.NewBlockQuerier(b, math.MinInt64, math.MaxInt64)
 	if err != nil {
 		return series, 0, err
 	}

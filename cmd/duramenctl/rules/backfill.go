@@ -59,7 +59,6 @@ Existing samples are kept, so it is safe to run the command again after an inter
 recompute a series, delete it first.
 
 The following cannot be backfilled:
-  - The last 11 hours. Queries expect this period on the ingesters, not in the bucket.
   - Rules that produce native histograms.
   - Rules that depend on their own results from the previous evaluation.`,
 		Example: `duramenctl rules backfill -bucket=./data/bucket -tenant=team-a -from=-30d node up
@@ -70,8 +69,8 @@ duramenctl rules backfill -bucket=./data/bucket -from=2026-07-01 -to=2026-07-15 
 			f.StringVar(&server.Tenant, "tenant", "anonymous",
 				"Tenant ID. For a single node, use its tenancy.default-tenant.")
 			f.StringVar(&from, "from", "", "Start `time` of the backfill, such as -30d or 2026-07-01.")
-			f.StringVar(&to, "to", "-11h1m",
-				"End `time` of the backfill (exclusive). It must be more than 11 hours in the past.")
+			f.StringVar(&to, "to", "-5m",
+				"End `time` of the backfill (exclusive). The ruler evaluates the remaining time.")
 			duration.Var(f, &wait, "wait", time.Minute,
 				"Maximum time to wait for the uploaded blocks of a rule to become queryable.")
 		},
@@ -109,9 +108,8 @@ func parsePeriod(from, to string, now time.Time) (begin, end time.Time, err erro
 	if err == nil {
 		end, err = cli.ParseTime(to, now)
 	}
-	if latest := backfill.QueryableBefore(now); err == nil && (end.After(latest) || !begin.Before(end)) {
-		err = fmt.Errorf("invalid time range: the start must be before the end, and the end must not be after %s, "+
-			"because queries read the last 11 hours only from ingesters", latest.UTC().Format(time.DateTime))
+	if err == nil && (end.After(now) || !begin.Before(end)) {
+		err = errors.New("invalid time range: the start must be before the end, and the end must not be in the future")
 	}
 	if err != nil {
 		err = cli.Usagef("-from, -to: %w", err)

@@ -38,8 +38,8 @@ type plan struct {
 	// store is not queried.
 	blocks    []manifest.Block
 	storeMaxt int64
-	// deletions are the series deletions and retention rules that affect [mint, maxt]. The Store
-	// applies them to blocks itself.
+	// deletions are the series deletions and retention rules that affect [mint, maxt]. The Store applies
+	// them to blocks itself, and the ingesters apply the deletions in view.
 	deletions *tombstone.Set
 	// manifest is the manifest that the plan is based on. It is nil if the whole range is outside
 	// the retention period.
@@ -141,6 +141,8 @@ func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tier
 		return out, err
 	}
 
+	out.view.Deletions = out.deletions.Encode()
+
 	// Contact the ingesters first, because they report whether they still hold the expected
 	// samples.
 	var coverage ingesterapi.Coverage
@@ -149,6 +151,7 @@ func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tier
 	}
 	s.manifests.source.NoteVersion(tenantID, coverage.NewestVersion)
 	out.stored = coverage.Stored
+	coverage.Floor = max(coverage.Floor, out.manifest.ImportedUntil) // No ingester holds imported samples.
 
 	// An ingester that has left the ring cannot report that the manifest is too old to list its
 	// blocks, so a new departure also invalidates the plan.
@@ -175,6 +178,11 @@ func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tier
 		q.awaitManifest(ctx, tenantID)
 		newest, warning := s.manifests.peek(ctx, tenantID)
 		out.addGaps(newest.LostIn(mint, maxt), warning)
+		if warning == nil && q.pin == nil && newest.Version > out.manifest.Version &&
+			isCorrected(out.manifest, newest) {
+			return out, errors.Join(errkind.New(errkind.Unavailable, "tenant %s has a new deletion or import: %w",
+				tenantID, errOutdatedPlan), out.recent.Close())
+		}
 	}
 
 	if err := q.checkPin(tenantID, &out); err != nil {
@@ -191,6 +199,12 @@ func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tier
 		s.metrics.lost.Inc()
 	}
 	return out, nil
+}
+
+// isCorrected reports whether the deletions or the range of the imports differ between two manifest versions.
+func isCorrected(old, newest *manifest.Manifest) bool {
+	return old.NextDeletion != newest.NextDeletion || len(old.Deletions) != len(newest.Deletions) ||
+		old.ImportedUntil != newest.ImportedUntil
 }
 
 // awaitManifest waits for a slow bucket if an unread manifest would fail the read, or the health of its rule.

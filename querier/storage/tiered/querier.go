@@ -376,7 +376,7 @@ func (q *Querier) selectBoth(
 	if err := q.checkWarnings(ctx, mergeWarnings(from.warnings, merged.Warnings())); err != nil {
 		return storage.ErrChunkSeriesSet(err)
 	}
-	merged = from.deletions.FilterChunks(ctx, merged)
+	merged = from.deletions.OnlyRetention().FilterChunks(ctx, merged)
 	if from.both {
 		// Chunks are returned whole, so trim the chunks of blocks at the cut. After the cut only
 		// ingesters are authoritative, because a deletion can hide different samples in a block

@@ -45,7 +45,8 @@ import (
 //   - every older sample that is not in the blocks listed in version view.Version of the tenant's
 //     manifest.
 //
-// Extra samples are harmless, because duplicates are removed later. The returned Coverage reports
+// It must omit the samples that view.Deletions hides. Other extra samples are
+// harmless, because duplicates are removed later. The returned Coverage reports
 // whether the ingesters still hold all required samples. A single goroutine uses and closes the
 // querier.
 type Recent interface {

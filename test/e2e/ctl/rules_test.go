@@ -199,9 +199,9 @@ func TestRulesBackfill(t *testing.T) {
 	require.Equal(t, 1, s.code)
 	require.Contains(t, s.stderr,
 		"rule itself cannot be backfilled because it reads itself from the previous evaluation")
-	s = backfill("-to=-1h")
+	s = backfill("-to=+1h")
 	require.Equal(t, 2, s.code)
-	require.Contains(t, s.stderr, "the last 11 hours only from ingesters")
+	require.Contains(t, s.stderr, "must not be in the future")
 	only := []string{
 		"-to=" + begin.Add(3*time.Hour).Format(time.RFC3339), "room:temperature", "temperature:max",
 		"temperature:count",

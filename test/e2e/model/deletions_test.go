@@ -46,17 +46,31 @@ func (w *world) cancel() {
 	}
 }
 
-// correct deletes old samples, and uploads other values for the same timestamps.
+// correct deletes samples, and uploads other values for the same timestamps.
 func (w *world) correct() {
+	if corrected := w.deleteForCorrection(1000); len(corrected) > 0 {
+		w.upload(corrected, client.Now()+1)
+	}
+}
+
+// rewrite deletes samples, and writes the same timestamps again, sometimes with the same values.
+func (w *world) rewrite() {
+	if corrected := w.deleteForCorrection(pick(w, 0, 1000.0)); len(corrected) > 0 {
+		w.write(corrected)
+	}
+}
+
+// deleteForCorrection deletes old or recent samples, and returns them with increased values.
+func (w *world) deleteForCorrection(increase float64) []sample {
 	d := w.randomDeletion()
-	d.mint, d.maxt, d.final = w.past, w.past+pick(w, 23*hour, 2*day), true
+	d.mint, d.final = pick(w, w.past, w.recent), true
+	d.maxt = min(d.mint+pick(w, 2*hour, 23*hour, 2*day), w.recent+5*hour)
 	corrected := slices.DeleteFunc(w.visible(), func(s sample) bool { return !d.covers(s) })
-	if len(corrected) == 0 {
-		return
+	if len(corrected) > 0 {
+		w.delete(d)
 	}
-	w.delete(d)
 	for i := range corrected {
-		corrected[i].v += 1000
+		corrected[i].v += increase
 	}
-	w.upload(corrected, client.Now()+1)
+	return corrected
 }

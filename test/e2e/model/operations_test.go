@@ -33,6 +33,8 @@ var operations = map[string]struct {
 	"delete":                   {3, func(w *world) { w.delete(w.randomDeletion()) }},
 	"cancel":                   {2, (*world).cancel},
 	"correct":                  {3, (*world).correct},
+	"rewrite":                  {4, (*world).rewrite},
+	"upload-recent":            {2, func(w *world) { w.upload(w.generate(w.recent+w.rnd.Int64N(3)*hour), w.past) }},
 	"shards":                   {1, func(w *world) { w.reconfigure("-compactor.shard-series=" + pick(w, "2", "4")) }},
 	"rollups":                  {1, func(w *world) { w.reconfigure("-limits.rollup-interval=" + pick(w, "0", "30m")) }},
 	"pack":                     {3, (*world).pack},

@@ -35,7 +35,7 @@ func (w *world) generate(start int64) (samples []sample) {
 // generateOld returns samples around the first midnight of the past week, so that batches often overlap.
 func (w *world) generateOld() []sample { return w.generate(w.past + (18+w.rnd.Int64N(9))*hour) }
 
-// write sends samples by remote write. Earlier deletions cover them too.
+// write sends samples by remote write. Only later deletions cover them.
 func (w *world) write(samples []sample) {
 	var request prompb.WriteRequest
 	for _, s := range toMatrix(samples) {
@@ -51,7 +51,14 @@ func (w *world) write(samples []sample) {
 	body, err := request.Marshal()
 	require.NoError(w, err)
 	w.retry(func() (client.Response, error) { return w.client.Push(w.t.Context(), client.V1, body) })
-	w.samples = append(w.samples, samples...)
+	w.record(samples)
+}
+
+func (w *world) record(samples []sample) {
+	for _, s := range samples {
+		s.firstDeletion = len(w.deletions)
+		w.samples = append(w.samples, s)
+	}
 }
 
 // createBlock writes a local block whose ULID has the given time. Only later deletions cover its samples.
@@ -72,10 +79,7 @@ func (w *world) createBlock(samples []sample, createdAt int64) (string, ulid.ULI
 	renamed := filepath.Join(filepath.Dir(dir), id.String())
 	require.NoError(w, os.Rename(dir, renamed))
 
-	for _, s := range samples {
-		s.firstDeletion = len(w.deletions)
-		w.samples = append(w.samples, s)
-	}
+	w.record(samples)
 	return renamed, id
 }
 
