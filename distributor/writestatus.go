@@ -46,17 +46,13 @@ func (r *request) newestTimestamp() (newest int64) {
 // ObserveReady every writestatus.ObserveInterval while the process is ready.
 func (d *Distributor) ObserveReady() { d.uptime.Observe(d.now()) }
 
-// WriteStatus reports whether this distributor accepts writes. Report.Tenants is only set if
+// WriteStatus reports whether this distributor accepts writes. Report.Tenants is complete only if
 // withTenants is true.
 func (d *Distributor) WriteStatus(withTenants bool) writestatus.Report {
 	now := d.now()
 	report := writestatus.Report{Uptime: d.uptime.At(now), Tenants: map[string]writestatus.Tenant{}}
 	for _, t := range d.tenants.All() {
-		status := t.writeStatus.Status(now)
-		report.HasOutage = report.HasOutage || status.OutageEnd != 0
-		if withTenants && status != (writestatus.Tenant{}) {
-			report.Tenants[t.id] = status
-		}
+		report.Add(t.id, t.writeStatus.Status(now), withTenants)
 	}
 	return report
 }

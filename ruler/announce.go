@@ -201,14 +201,14 @@ func (r *Ruler) updateGauges(now time.Time) {
 }
 
 // lag returns how far the rule group's evaluation is behind schedule. The second result reports
-// whether evaluation is paused because of an outage in which samples could not be written.
+// whether evaluation is paused because of a write outage or a lagging client.
 func (g *group) lag(now time.Time) (_ time.Duration, held bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.definition.deleted {
 		return 0, false
 	}
-	return max(0, now.Sub(g.schedule.first(g.done))), g.hold.reason != ""
+	return max(0, now.Sub(g.schedule.first(g.done))), g.hold.reason != "" || g.clientLags
 }
 
 // upTo returns the time up to which the rule group has been evaluated, capped at the "limit"

@@ -16,6 +16,7 @@ import (
 	"github.com/prometheus/prometheus/storage"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/incomplete"
 	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/ruler/crashloop"
 	"github.com/duramendb/duramen/ruler/rulememory"
@@ -262,6 +263,12 @@ func (e *evaluation) query(ctx context.Context, expr string, at time.Time) (prom
 	ctx, cancel := context.WithTimeout(ctx, e.queryTimeout())
 	defer cancel()
 	result, gaps, err := e.store.QueryRule(ctx, e.tenant, e.sources, expr, at)
+	// A stored result is permanent, and a later query would return it without the warning.
+	if _, records := e.task.rule.(*rules.RecordingRule); records && err == nil {
+		if i := slices.IndexFunc(gaps, incomplete.IsTemporary); i >= 0 {
+			return nil, errkind.New(errkind.Unavailable, "the result is not recorded: %s", gaps[i])
+		}
+	}
 	if len(gaps) > 0 {
 		e.gap = gaps[0]
 	}

@@ -84,6 +84,7 @@ type progress struct {
 	avgDuration time.Duration // estimated duration of one evaluation of the whole group
 	reason      string        // the last error that caused a retry
 	hold        hold          // why a rule is waiting after an outage
+	clientLags  bool          // true while a recording rule waits for a lagging client
 	// delayedAt is the time of the takeover, or the last time at which a rule recovered from a failure, or waited
 	// because of a write outage or a failing input. It is zero once the group has caught up.
 	delayedAt time.Time

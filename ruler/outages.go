@@ -122,6 +122,18 @@ func (o *outageTracker) check(tenantID string, evalTime, queryTime, now time.Tim
 	return hold{}
 }
 
+// lags reports whether a client of the tenant is sending samples, but has not reached queryTime yet. Only
+// recording rules wait for such a client, because their results are permanent.
+func (o *outageTracker) lags(tenantID string, evalTime, queryTime, now time.Time) bool {
+	if tenantID == o.exemptTenant || now.Sub(evalTime) >= maxIngestionWait {
+		return false
+	}
+	o.mu.RLock()
+	defer o.mu.RUnlock()
+	reached := o.tenants[tenantID].LaggingAt
+	return reached != 0 && reached < queryTime.UnixMilli()
+}
+
 // unconfirmed reports whether the ruler lacks recent confirmation that the distributors accept
 // writes, in which case an outage may be in progress. The caller must hold o.mu.
 func (o *outageTracker) unconfirmed(now time.Time) bool {

@@ -60,11 +60,8 @@ func (m *member) WriteStatus(ctx context.Context, withTenants bool) []writestatu
 	if d.upSince.IsZero() {
 		return nil
 	}
-	status := d.tracker.Status(time.Now())
-	report := writestatus.Report{Uptime: max(1, time.Since(d.upSince)), HasOutage: status.OutageEnd != 0}
-	if withTenants {
-		report.Tenants = map[string]writestatus.Tenant{testTenant: status}
-	}
+	report := writestatus.Report{Uptime: max(1, time.Since(d.upSince)), Tenants: map[string]writestatus.Tenant{}}
+	report.Add(testTenant, d.tracker.Status(time.Now()), withTenants)
 	return []writestatus.Report{report}
 }
 

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/rules"
 
 	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/internal/timecmp"
@@ -30,6 +31,8 @@ type scan struct {
 	// inputFails is true if a task waits for a rule that is failing.
 	inputFails bool
 	hold       hold
+	// clientLags is true if a recording rule waits for a lagging client.
+	clientLags bool
 }
 
 func (s *scan) wakeAt(t time.Time) {
@@ -72,7 +75,7 @@ func (g *group) plan() (*evaluation, preparation, time.Time) {
 
 	g.cursor = 0
 	g.summarize()
-	g.hold = s.hold
+	g.hold, g.clientLags = s.hold, s.clientLags
 	if g.hold.reason != "" || s.inputFails {
 		g.delayedAt = now
 	}
@@ -165,6 +168,12 @@ func (g *group) runnableEvalTime(i int, s *scan) (evalTime time.Time, ok bool) {
 		}
 	}
 
+	if g.waitsForClient(t, evalTime, s.now) {
+		s.clientLags, t.retry.paused = true, true
+		s.wakeAt(s.now.Add(minStatusInterval))
+		return evalTime, false
+	}
+
 	if t.timeouts > 0 && g.busy >= maxWorkers-1 {
 		return evalTime, false // The rule may hang again, so it must leave a worker for the other rules.
 	}
@@ -184,6 +193,15 @@ func (g *group) checkOutages(t *task, evalTime, now time.Time) (h hold) {
 		h = g.outages.check(g.sources[i], evalTime, queryTime, now, func() []string { return nil })
 	}
 	return h
+}
+
+// waitsForClient reports whether t is a recording rule that reads a tenant with a lagging client.
+func (g *group) waitsForClient(t *task, evalTime, now time.Time) bool {
+	if _, records := t.rule.(*rules.RecordingRule); !records {
+		return false
+	}
+	lags := func(id string) bool { return g.outages.lags(id, evalTime, evalTime.Add(-g.rules.QueryOffset()), now) }
+	return len(g.sources) == 0 && lags(g.tenant) || slices.ContainsFunc(g.sources, lags)
 }
 
 // horizon returns the earliest outageTracker.horizon of the group's own tenant and its source tenants.

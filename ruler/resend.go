@@ -99,6 +99,10 @@ func (g *group) lateSince(now time.Time) (since time.Time, reason string) {
 		now = g.hold.outageEnd
 	}
 
+	if g.clientLags && g.reason == "" {
+		return time.Time{}, "" // The wait is bounded.
+	}
+
 	if g.definition.deleted || now.Sub(g.schedule.first(g.done)) < resendDelay || now.Sub(since) < lateAlertDelay {
 		return time.Time{}, ""
 	}

@@ -17,6 +17,16 @@ func Warning(samples, reason string) error {
 	return fmt.Errorf("%s %s because %s", samples, phrase, reason)
 }
 
+// Temporary returns a gap that ends when enough ingesters are complete again.
+func Temporary(reason string) error { return Warning(recentSamples, reason) }
+
+const recentSamples = "recent samples"
+
+// IsTemporary reports whether text comes from Temporary.
+func IsTemporary(text string) bool {
+	return IsWarning(text) && strings.Contains(text, recentSamples+" "+phrase)
+}
+
 // IsWarning reports whether the text of an annotation is a gap. The annotations of PromQL never are, although
 // they can quote any label value.
 func IsWarning(text string) bool {

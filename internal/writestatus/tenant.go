@@ -16,6 +16,8 @@ const (
 	// previous period. Every active client should appear in it, because each remote-write shard of
 	// Prometheus sends at least every 5 seconds.
 	window = 10_000
+	// minLag is the age of its newest sample from which a request shows a lagging client.
+	minLag = 30_000
 )
 
 // Tenant is the write status of one tenant. Times are milliseconds since the Unix epoch, and 0 means
@@ -32,6 +34,9 @@ type Tenant struct {
 	// time order, so it is the minimum, over recent requests, of the newest timestamp in the request.
 	// It is 0 if there was no recent request.
 	DeliveredUpTo int64 `json:"delivered_up_to,omitempty"`
+	// LaggingAt is like DeliveredUpTo, but only for the requests that were between minLag and MaxWait late.
+	// Waiting for a client with a longer lag would make recorded series disappear from instant queries.
+	LaggingAt int64 `json:"lagging_at,omitempty"`
 }
 
 // Tracker records the successful and failed writes of one tenant on one distributor. The records
@@ -43,8 +48,11 @@ type Tracker struct {
 	failingSince, lastFailure int64
 
 	window            int64 // number of the current window
-	current, previous int64 // DeliveredUpTo of each window
+	current, previous delivery
 }
+
+// delivery holds DeliveredUpTo and LaggingAt of one window.
+type delivery struct{ upTo, laggingAt int64 }
 
 // Accepted records a successful write. newest is its newest sample timestamp, or 0 if it has none.
 func (t *Tracker) Accepted(now time.Time, newest int64) {
@@ -57,7 +65,10 @@ func (t *Tracker) Accepted(now time.Time, newest int64) {
 		t.status.AcceptingSince = ms
 	}
 	t.rotate(ms)
-	t.current = earliest(t.current, newest)
+	t.current.upTo = earliest(t.current.upTo, newest)
+	if lag := ms - newest; lag > minLag && lag < MaxWait.Milliseconds() {
+		t.current.laggingAt = earliest(t.current.laggingAt, newest)
+	}
 }
 
 // Failed records a write that started at began and failed through no fault of the client.
@@ -85,7 +96,8 @@ func (t *Tracker) Status(now time.Time) Tenant {
 		t.status.OutageStart, t.status.OutageEnd = 0, 0
 	}
 	t.rotate(ms)
-	t.status.DeliveredUpTo = earliest(t.current, t.previous)
+	t.status.DeliveredUpTo = earliest(t.current.upTo, t.previous.upTo)
+	t.status.LaggingAt = earliest(t.current.laggingAt, t.previous.laggingAt)
 	return t.status
 }
 
@@ -96,9 +108,9 @@ func (t *Tracker) rotate(ms int64) {
 	switch n := ms / window; n - t.window {
 	case 0, -1: // Concurrent requests can finish slightly out of order.
 	case 1:
-		t.window, t.previous, t.current = n, t.current, 0
+		t.window, t.previous, t.current = n, t.current, delivery{}
 	default:
-		t.window, t.previous, t.current = n, 0, 0
+		t.window, t.previous, t.current = n, delivery{}, delivery{}
 	}
 }
 
@@ -115,6 +127,7 @@ func Merge(reports []Report) map[string]Tenant {
 			m.OutageStart = earliest(m.OutageStart, t.OutageStart)
 			m.OutageEnd = max(m.OutageEnd, t.OutageEnd)
 			m.DeliveredUpTo = earliest(m.DeliveredUpTo, t.DeliveredUpTo)
+			m.LaggingAt = earliest(m.LaggingAt, t.LaggingAt)
 			merged[id] = m
 		}
 	}

@@ -27,8 +27,20 @@ type Report struct {
 	Uptime time.Duration `json:"uptime"`
 	// HasOutage is true if any tenant has an outage, even if Tenants was not requested.
 	HasOutage bool `json:"has_outage,omitempty"`
-	// Tenants holds the status by tenant ID, if it was requested.
+	// Tenants holds the status by tenant ID, if it was requested. Otherwise it holds only LaggingAt of
+	// the tenants with a lagging client.
 	Tenants map[string]Tenant `json:"tenants,omitempty"`
+}
+
+// Add adds the status of a tenant. Unless withTenants is true, it omits most of the status.
+func (r *Report) Add(tenantID string, status Tenant, withTenants bool) {
+	r.HasOutage = r.HasOutage || status.OutageEnd != 0
+	if !withTenants {
+		status = Tenant{LaggingAt: status.LaggingAt}
+	}
+	if status != (Tenant{}) {
+		r.Tenants[tenantID] = status
+	}
 }
 
 // Uptime measures how long a process has been able to accept writes without interruption. The

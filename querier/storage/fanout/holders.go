@@ -27,7 +27,7 @@ const (
 )
 
 // errUnverified is the warning of a query that skipped unavailable ingesters.
-var errUnverified = incomplete.Warning("recent samples", "too many zones have unavailable ingesters, "+
+var errUnverified = incomplete.Temporary("too many zones have unavailable ingesters, " +
 	"although none of these ingesters is known to hold the tenant")
 
 // Shards provides the size of each tenant's shuffle shard. 0 means all ingesters.

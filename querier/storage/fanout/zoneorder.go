@@ -110,7 +110,7 @@ func gapWarnings(r *ring.Ring, zones []string, mint, maxt int64) (all annotation
 		}
 	}
 	if need > 0 {
-		all.Add(incomplete.Warning("recent samples", strings.Join(reasons, "; ")))
+		all.Add(incomplete.Temporary(strings.Join(reasons, "; ")))
 	}
 	return all
 }
