@@ -52,6 +52,7 @@ func Kinds() []Kind {
 	return []Kind{
 		{Name: "block", Pattern: "<tenant>/<ulid>/", Copy: Dedicated},
 		{Name: "manifest", Pattern: "<tenant>/duramen/manifest/", Copy: Dedicated, Outlives: true},
+		{Name: "copy of deletions and lost ranges", Pattern: "<tenant>/duramen/records.json", Copy: Skipped},
 		{Name: "repair report", Pattern: "<tenant>/duramen/quarantine/"},
 		{Name: "conversion record", Pattern: "<tenant>/duramen/converted/"},
 		{Name: "hash of an uploaded block", Pattern: "<tenant>/duramen/uploaded/"},

@@ -164,6 +164,9 @@ func (m *Manifest) normalize() {
 	if len(m.Deletions) == 0 {
 		m.Deletions = nil
 	}
+	if len(m.Deletions) == 0 || len(m.ImportCursors) == 0 {
+		m.ImportCursors = nil
+	}
 	for i := range m.Deletions {
 		if d := &m.Deletions[i]; d.Erased != nil && len(d.Erased) == 0 {
 			d.Erased = nil

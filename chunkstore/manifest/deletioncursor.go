@@ -13,6 +13,9 @@ func (m *Manifest) LastDeletion() uint64 { return max(1, m.NextDeletion) - 1 }
 // only the samples that the tenant already had. The result depends on no clock, because the times of
 // blocks and objects come from other machines, and copy tools change them. See chunkstore/docs/manifest.md.
 func (m *Manifest) DeletionCursor(b *Block) uint64 {
+	if cursor, wasListed := m.ImportCursors[b.ULID]; wasListed {
+		return min(cursor, m.LastDeletion())
+	}
 	switch {
 	case b.FromIngester():
 		return min(b.DeletedThrough, m.LastDeletion()) // The manifest may be older than the value in meta.json.

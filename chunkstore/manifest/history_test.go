@@ -21,8 +21,10 @@ func addElsewhere(t *testing.T, o *Owner, first, count int) {
 	}
 }
 
+// deleteVersions also deletes the copy of the records, from which a new history would start.
 func deleteVersions(t *testing.T, bkt bucket.Bucket) {
 	t.Helper()
+	require.NoError(t, bkt.Delete(t.Context(), RecordsKey("acme")))
 	require.NoError(t, bkt.Delete(t.Context(), buckettest.Keys(t, bkt, Prefix("acme"), true)...))
 }
 

@@ -228,6 +228,8 @@ type Manifest struct {
 	// NextDeletion is the ID of the next series deletion. It is 0 before the first deletion, which
 	// gets ID 1.
 	NextDeletion uint64 `json:"next_deletion,omitempty"`
+	// ImportCursors has the Block.DeletedThrough values of the imported blocks that a lost version has listed.
+	ImportCursors map[ulid.ULID]uint64 `json:"import_cursors,omitempty"`
 	// ImportedUntil is the highest MaxTime of all blocks that were ever listed without having passed through an
 	// ingester. Queries must read the bucket up to this time. It is a field because compaction erases the origin
 	// of a block.

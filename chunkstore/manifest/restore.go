@@ -73,6 +73,7 @@ func (o *Owner) restore(ctx context.Context, c *tenantState, m Manifest, force b
 
 	c.current.Store(next)
 	o.notifyChange(next)
+	o.copyRecords(ctx, records{}, next)
 	return next, nil
 }
 

@@ -128,7 +128,14 @@ func (o *Owner) swap(ctx context.Context, c *tenantState, edits []edit) ([]error
 			}
 		}
 
-		d := base.draft(o.now().UnixMilli(), rand.Text())
+		start := base
+		if base.Version == 0 {
+			var err error
+			if start, err = o.WithRecords(ctx, base); err != nil {
+				return nil, nil, err
+			}
+		}
+		d := start.draft(o.now().UnixMilli(), rand.Text())
 		results := d.applyAll(edits)
 		if !d.changed {
 			if !slices.ContainsFunc(results, func(err error) bool { return err != nil }) {
@@ -253,6 +260,7 @@ func (o *Owner) verifyHistory(
 	o.metrics.removed.WithLabelValues(removedReplaced).Add(float64(d.replaced))
 	o.metrics.removed.WithLabelValues(removedDropped).Add(float64(d.dropped))
 	o.notifyChange(newest)
+	o.copyRecords(ctx, d.base.records(), newest)
 	return results, entries, nil
 }
 

@@ -134,7 +134,7 @@ func (o *Owner) FinishTenantDeletion(ctx context.Context, tenantID string) error
 		finished := *t
 		finished.FinishedAt = max(d.at, t.GraceUntil, 1)
 		d.next.TenantDeletion = &finished
-		d.next.Removed, d.next.Lost, d.next.Deletions = nil, nil, nil
+		d.next.Removed, d.next.Lost, d.next.Deletions, d.next.ImportCursors = nil, nil, nil, nil
 		d.changed = true
 		return nil
 	})

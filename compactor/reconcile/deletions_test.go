@@ -1,6 +1,7 @@
 package reconcile
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
@@ -77,4 +78,43 @@ func TestRebuildKeepsTheDeletionCursorOfCompactedBlocks(t *testing.T) {
 	require.Empty(t, m.PendingBlocks(first))
 	require.Equal(t, ids(8), m.PendingBlocks(second))
 	require.Equal(t, ids(8, 9), m.PendingBlocks(next))
+}
+
+func TestNewManifestKeepsDeletionsAndLostRanges(t *testing.T) {
+	rebuild := func(f *fixture) {
+		_, err := Rebuild(f.t.Context(), f.bkt, f.o, testTenant, accepted())
+		require.NoError(f.t, err)
+	}
+	for name, recreate := range map[string]func(*fixture){
+		"scan":     func(*fixture) {},
+		"ingester": func(f *fixture) { f.add(spec{n: 7, writer: ingester, change: withCursor(1)}) },
+		"rebuild":  rebuild,
+	} {
+		for _, copyIsLost := range []bool{false, true} {
+			t.Run(fmt.Sprint(name, copyIsLost), func(t *testing.T) {
+				f := newFixture(t)
+				f.add(spec{n: 1, writer: ingester}, spec{n: 2, writer: "upload/x"}, spec{n: 3})
+				kept, cancelled := f.deleteSeries(), f.deleteSeries()
+				lost := manifest.LostRange{MinTime: hour, MaxTime: 3 * hour, Reason: "corrupt WAL"}
+				require.NoError(t, f.o.RecordLostRange(t.Context(), testTenant, lost))
+				require.NoError(t, f.o.CancelDeletion(t.Context(), testTenant, cancelled))
+				f.add(spec{n: 4, writer: ingester, change: withCursor(kept)}, spec{n: 5, writer: "upload/x"})
+				if copyIsLost { // For example, an earlier release has written the manifest.
+					require.NoError(t, f.bkt.Delete(t.Context(), manifest.RecordsKey(testTenant)))
+					f.scan()
+				}
+
+				require.NoError(t, f.bkt.Delete(t.Context(), listKeys(t, f.bkt, manifest.Prefix(testTenant))...))
+				f.o = newOwner(f.bkt, f.clock)
+				f.r = f.reconciler(f.o)
+				recreate(f)
+				m := f.scan()
+				require.Subset(t, listed(m), ids(1, 2, 3, 4, 5))
+				require.Equal(t, ids(1, 2, 3), m.PendingBlocks(kept))
+				require.Len(t, m.Deletions, 1)
+				require.Equal(t, []manifest.LostRange{lost}, m.Lost)
+				require.Greater(t, f.deleteSeries(), cancelled)
+			})
+		}
+	}
 }

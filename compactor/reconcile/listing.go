@@ -30,6 +30,8 @@ type listing struct {
 	// tenantMark is true if the tenant's directory contains a tenant deletion mark, as older Cortex
 	// releases write it.
 	tenantMark bool
+	// hasRecords is true if the directory has a copy of the manifest's deletions and lost ranges.
+	hasRecords bool
 	// isBlock is true if the directory belongs to no tenant, but is a block at the root of the
 	// bucket.
 	isBlock bool
@@ -92,7 +94,9 @@ func listBlocks(ctx context.Context, bkt bucket.Bucket, tenantID, prefix string)
 		dirs: map[ulid.ULID]*blockDir{}, rollups: blockcheck.RollupObjects{}, reports: map[ulid.ULID]bucket.Object{},
 	}
 	err := bkt.List(ctx, prefix, true, func(o bucket.Object) error {
-		if !l.rollups.Add(tenantID, o) {
+		if o.Key == manifest.RecordsKey(tenantID) {
+			l.hasRecords = true
+		} else if !l.rollups.Add(tenantID, o) {
 			l.add(tenantID, o)
 		}
 		return nil

@@ -24,8 +24,8 @@ const metaFetches = 8
 
 // RebuildOptions controls whether Rebuild saves the manifest that it has reconstructed.
 type RebuildOptions struct {
-	// AcceptLostTombstones confirms that block removals and series deletions made after the last
-	// readable version will be lost. If it is false, Rebuild performs a dry run.
+	// AcceptLostTombstones confirms that block removals made after the last readable version will be lost.
+	// If it is false, Rebuild performs a dry run.
 	AcceptLostTombstones bool
 	// Force rebuilds the manifest even if its newest version is readable.
 	Force bool
@@ -38,10 +38,9 @@ type RebuildOptions struct {
 type RebuildResult struct {
 	// Manifest is the rebuilt manifest. Its Version is 0 after a dry run.
 	Manifest *manifest.Manifest `json:"manifest"`
-	// Readable is the newest manifest version that could be decoded before the rebuild. Its records
-	// of removed blocks, lost samples and series deletions are carried over, as is its per-block
-	// metadata. If no version was readable, its Version is 0, and deleted samples that are still in
-	// a block become visible again.
+	// Readable is the newest manifest version that could be decoded before the rebuild, with the lost ranges
+	// and deletions of later versions. Its records and its per-block metadata are carried over. If no version was
+	// readable, its Version is 0.
 	Readable *manifest.Manifest `json:"-"`
 	// Newest is the highest version number before the rebuild, or 0 if there was no version.
 	Newest uint64 `json:"newest"`
@@ -107,6 +106,12 @@ func rebuild(
 	}
 	if newest > 0 && last.Version == newest && !last.LacksSources() && !o.Force {
 		return nil, errkind.New(errkind.Invalid, "version %d: %w", newest, manifest.ErrReadable)
+	}
+
+	if newest == 0 || last.Version < newest {
+		if last, err = owner.WithRecords(ctx, last); err != nil {
+			return nil, err
+		}
 	}
 
 	l, err := listBlocks(ctx, bkt, tenantID, tenantID+"/")

@@ -48,6 +48,7 @@ func (s *scan) run(ctx context.Context) (*plan, error) {
 	// Run all steps even if one fails. The next scan retries failed steps.
 	return p, errors.Join(
 		s.annotate(ctx, p),
+		s.owner.RepairRecords(ctx, p.manifest, p.listing.hasRecords),
 		s.writeDeletionMarks(ctx, p.unmarked),
 		s.deleteRemoved(ctx, p.obsolete),
 		s.deleteOrphans(ctx, p.orphans),
@@ -105,7 +106,11 @@ func (s *scan) gather(ctx context.Context) (*planInput, error) {
 	if l.isBlock {
 		return in, nil
 	}
-	if in.manifest, err = s.owner.Refresh(ctx, s.tenant); err != nil {
+	in.manifest, err = s.owner.Refresh(ctx, s.tenant)
+	if err == nil && in.manifest.Version == 0 && l.hasRecords {
+		in.manifest, err = s.owner.WithRecords(ctx, in.manifest)
+	}
+	if err != nil {
 		return nil, err
 	}
 

@@ -21,8 +21,8 @@ func rebuildCommand() cli.Command {
 		Args:    "[flags] TENANT",
 		Summary: "rebuild an unreadable manifest from the blocks in the bucket",
 		Long: `Builds a new manifest from all blocks that are complete, not marked for deletion, and not
-contained in another block. The records of removed blocks, lost samples and deletions are copied
-from the latest readable version. Data that was removed or deleted after that version can reappear.
+contained in another block. Series deletions and the records of lost samples are kept. Blocks that
+were removed after the latest readable version can reappear.
 Rollups are dropped, and the compactor rebuilds them.
 
 A missing or incomplete block stays listed if that version lists it, so that it can be repaired.
@@ -37,9 +37,8 @@ duramenctl manifest rebuild -bucket=./data/bucket -accept-lost-tombstones team-a
 		Flags: func(f *flag.FlagSet) {
 			s.RegisterFlags(f)
 			f.BoolVar(&o.AcceptLostTombstones, "accept-lost-tombstones", false,
-				"Write the rebuilt manifest (block list) instead of only showing it. Deletion requests\nand data "+
-					"loss warnings recorded after the last readable manifest version are lost,\nso deleted series "+
-					"can reappear.")
+				"Write the rebuilt manifest (block list) instead of only showing it. Blocks that were\nremoved "+
+					"after the last readable manifest version can reappear.")
 			f.BoolVar(&o.Force, "force", false,
 				"Rebuild the tenant's manifest (block list) even if its latest version is readable.")
 		},

@@ -200,8 +200,8 @@ func TestStoredDataOpens(t *testing.T) {
 }
 
 func TestFixturesHaveEveryKindOfObject(t *testing.T) {
-	// A process deletes its write probe at once.
-	found := []string{"write probe"}
+	// A process deletes its write probe at once. The other kinds are newer than the last release.
+	found := []string{"write probe", "copy of deletions and lost ranges"}
 	for _, name := range fixtureNames(t) {
 		bkt, err := bucket.NewFilesystem(filepath.Join(unpack(t, name), "bucket"))
 		require.NoError(t, err)
