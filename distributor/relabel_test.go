@@ -262,3 +262,11 @@ func TestRepeatedSymbolDoesNotMultiplyRelabeling(t *testing.T) {
 		require.Contains(t, response.Body.String(), "long labels")
 	})
 }
+
+func TestRelabelingKeepsTheMarkOfDeltas(t *testing.T) {
+	runHA(t, func(_ *testing.T, f *haFixture) {
+		f.relabel(`{action: labelkeep, regex: __name__}`)
+		f.requireStored([]string{`{__name__="m", __temporality__="delta"} 0`},
+			currentSeries("__name__", "m", "__temporality__", "delta", "a", "b"))
+	})
+}

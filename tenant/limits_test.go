@@ -362,3 +362,9 @@ func TestWarningAboutLimitsThatCanStopBuiltInAlerts(t *testing.T) {
 		require.Contains(t, log.String(), c.want)
 	}
 }
+
+func TestDefaultsKeepWhatClientsSend(t *testing.T) {
+	v := DefaultValues()
+	require.Zero(t, v.PushgatewayKeep, "an expired group would resolve the alert about its dead job")
+	require.GreaterOrEqual(t, v.MaxExemplarsPerUser, 100_000)
+}

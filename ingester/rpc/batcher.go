@@ -22,8 +22,8 @@ const (
 	maxBatchBytes = 1 << 20
 	// maxConcurrentPushes limits the number of concurrent pushes. The pushes of one queue always
 	// run sequentially. The concurrency keeps a push that waits for one tenant's disk I/O from
-	// delaying other tenants.
-	maxConcurrentPushes = 32
+	// delaying other tenants. It also limits the tenants that can share one sync of the WAL.
+	maxConcurrentPushes = 128
 	// sampleBytes is the approximate memory use of a decoded sample, counting both the batch and
 	// the ingester during the push. Pushes that are much larger than the CPU caches cost more per
 	// sample.

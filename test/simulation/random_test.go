@@ -67,7 +67,8 @@ func forSeeds(t *testing.T, n int, run func(s *randomScenario)) {
 		t.Run(fmt.Sprint("TEST_SEED=", seed), func(t *testing.T) {
 			simulate(t, func(w *world) {
 				s := &randomScenario{rnd: rand.New(rand.NewPCG(seed, 0))}
-				s.cluster, _, _, _ = w.threeZones(unsharded)
+				// With this setting, a power failure loses samples.
+				s.cluster, _, _, _ = w.threeZones(unsharded, "-ingester.wal-sync=interval")
 				s.lossyZone = pick(s, zones)
 				if s.rnd.IntN(2) == 0 {
 					s.start(s.addStateless("distributor"), s.addStateless("querier", "store-gateway"))
