@@ -31,8 +31,7 @@ import (
 // enableHA connects d to the voter of a single node.
 func enableHA(t testing.TB, d *Distributor, l *testLimits, isDeleting func(string) bool) {
 	members := memberrpc.NewStandalone()
-	useFormat := func(int) (bool, error) { return true, nil }
-	voter := hapair.NewVoterService(t.TempDir(), members, nil, isDeleting, useFormat, l, nil, time.Now,
+	voter := hapair.NewVoterService(t.TempDir(), members, nil, isDeleting, l, nil, time.Now,
 		slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, voter.Start(t.Context()))
 	tracker := hapair.NewTracker(members, l, nil, nil)

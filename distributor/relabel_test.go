@@ -266,7 +266,7 @@ func TestRepeatedSymbolDoesNotMultiplyRelabeling(t *testing.T) {
 func TestRelabelingKeepsTheMarkOfDeltas(t *testing.T) {
 	runHA(t, func(_ *testing.T, f *haFixture) {
 		f.relabel(`{action: labelkeep, regex: __name__}`)
-		f.requireStored([]string{`{__name__="m", __temporality__="delta"} 0`},
+		f.requireStored([]string{`{__name__="m", __temporality__="delta"} 1`},
 			currentSeries("__name__", "m", "__temporality__", "delta", "a", "b"))
 	})
 }

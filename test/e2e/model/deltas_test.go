@@ -34,7 +34,7 @@ func (w *world) writeDeltas() {
 	for range 1 + w.rnd.IntN(2) {
 		w.retry(func() (client.Response, error) { return w.exportOTLP(body) })
 	}
-	w.samples = append(w.samples, samples...)
+	w.record(samples)
 }
 
 func (w *world) exportOTLP(body string) (client.Response, error) {
