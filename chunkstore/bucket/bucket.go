@@ -91,6 +91,10 @@ var ErrNotFound = errors.New("object not found")
 // caller's own earlier attempt whose response was lost.
 var ErrExists = errors.New("object already exists")
 
+// ErrConflict is returned by PutIfAbsent if the store has rejected the put because of a concurrent
+// request for the key. The key may exist or not, so the caller should try again.
+var ErrConflict = errors.New("conflict with a concurrent request")
+
 // ErrInvalidKey is returned if a key or prefix fails validation. No request was sent to the object
 // store.
 var ErrInvalidKey = errors.New("invalid object key")

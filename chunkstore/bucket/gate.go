@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"sync"
 	"sync/atomic"
 
 	"golang.org/x/sync/semaphore"
@@ -97,31 +98,81 @@ func (g *Gate) statThenPut(ctx context.Context, key string, data []byte) error {
 // correctly. It cannot collide with a tenant directory, because tenant IDs cannot contain "~".
 const probePrefix = "~duramen/probe/"
 
-// Probe checks that the bucket supports conditional writes (PutIfAbsent), which are needed to
-// update a tenant's list of blocks safely. It tries to create the same test object twice, and then
-// tries to delete the object.
+// Some servers check the condition first and write later, so that all concurrent puts of a key succeed.
+// Probe therefore lets probeWriters race in each of probeRounds. The first round also opens the
+// connections, so that the requests of the later rounds arrive together.
+const (
+	probeWriters = 8
+	probeRounds  = 4
+)
+
+// Probe checks that the bucket supports atomic conditional writes (PutIfAbsent), which are needed to
+// update a tenant's list of blocks safely. It creates a test object twice in sequence, and further
+// objects with concurrent writers. It then tries to delete the objects.
 //
-// If the second write succeeds, Probe returns ErrUnconditional, and the caller must not write to
+// If two puts of one key succeed, Probe returns ErrUnconditional, and the caller must not write to
 // the bucket. Any other error means that a request failed and the test was inconclusive.
 func Probe(ctx context.Context, b Bucket) error {
-	key := probePrefix + rand.Text()
+	keys := []string{probePrefix + rand.Text()}
 	// The key is random, so ErrExists can only mean that this put succeeded and its first response
 	// was lost.
-	if err := b.PutIfAbsent(ctx, key, []byte("first")); err != nil && !errors.Is(err, ErrExists) {
+	if err := b.PutIfAbsent(ctx, keys[0], []byte("first")); err != nil && !errors.Is(err, ErrExists) {
 		return fmt.Errorf("probe %s: %w", b.Name(), err)
 	}
 
-	err := b.PutIfAbsent(ctx, key, []byte("second"))
+	err := b.PutIfAbsent(ctx, keys[0], []byte("second"))
 	if err == nil {
 		err = ErrUnconditional
 	} else if errors.Is(err, ErrExists) {
-		err = nil
+		for range probeRounds {
+			keys = append(keys, probePrefix+rand.Text())
+		}
+		err = raceWriters(ctx, b, keys[1:])
 	}
 
 	// A leftover test object is harmless, so a failed delete does not fail the probe.
-	_ = b.Delete(ctx, key)
+	_ = b.Delete(ctx, keys...)
 	if err != nil {
 		return fmt.Errorf("probe %s: %w", b.Name(), err)
 	}
 	return nil
+}
+
+// raceWriters sends concurrent puts of each key, and returns ErrUnconditional if a key has two winners.
+// A correct store may reject a loser with any error, such as a conflict or a rate limit. The test is
+// therefore inconclusive only if no key has a winner.
+func raceWriters(ctx context.Context, b Bucket, keys []string) error {
+	var lastErr error
+	conclusive := false
+	for _, key := range keys {
+		errs := make([]error, probeWriters)
+		start := make(chan struct{})
+		var writers sync.WaitGroup
+		for i := range errs {
+			writers.Go(func() {
+				<-start
+				errs[i] = b.PutIfAbsent(ctx, key, fmt.Appendf(nil, "writer %d", i))
+			})
+		}
+		close(start)
+		writers.Wait()
+
+		winners := 0
+		for _, err := range errs {
+			if err == nil {
+				winners++
+			} else {
+				lastErr = err
+			}
+		}
+		if winners > 1 {
+			return fmt.Errorf("%d concurrent puts of one key succeeded: %w", winners, ErrUnconditional)
+		}
+		conclusive = conclusive || winners == 1
+	}
+	if !conclusive {
+		// The error must not match ErrExists, which callers of Gate.PutIfAbsent would apply to their own key.
+		return fmt.Errorf("all concurrent puts failed: %s", lastErr.Error())
+	}
+	return ctx.Err()
 }

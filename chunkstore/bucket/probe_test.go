@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"context"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -36,4 +38,28 @@ func TestProbeIsInconclusiveOnRequestFailure(t *testing.T) {
 		err := bucket.Probe(t.Context(), faultbucket.New(t, bucket.NewInMemory(), faultbucket.On("Delete", fault)))
 		require.NoError(t, err, "a failed cleanup must not fail the probe")
 	}
+}
+
+// checkThenWrite is a bucket that checks the condition of a put some time before it writes.
+type checkThenWrite struct{ bucket.Bucket }
+
+func (b checkThenWrite) PutIfAbsent(ctx context.Context, key string, data []byte) error {
+	if _, err := b.Stat(ctx, key); err == nil {
+		return bucket.ErrExists
+	}
+	time.Sleep(time.Millisecond)
+	return unconditional(b).PutIfAbsent(ctx, key, data)
+}
+
+func TestProbeDetectsConditionalPutThatIsNotAtomic(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		inner := bucket.NewInMemory()
+		require.ErrorIs(t, bucket.Probe(t.Context(), checkThenWrite{inner}), bucket.ErrUnconditional)
+		require.Empty(t, buckettest.Keys(t, inner, "", true))
+	})
+}
+
+func TestProbeToleratesThrottledWriters(t *testing.T) {
+	faulty := faultbucket.New(t, bucket.NewInMemory(), faultbucket.At(5, faultbucket.Before))
+	require.NoError(t, bucket.Probe(t.Context(), faulty))
 }

@@ -347,7 +347,7 @@ func TestRequestsPerOperation(t *testing.T) {
 		{"list", 1, func() error { return b.List(t.Context(), "", true, noop) }},
 		{"delete", 1, func() error { return b.Delete(t.Context(), "t/1", "t/2", "t/3") }},
 		{"delete nothing", 0, func() error { return b.Delete(t.Context()) }},
-		{"probe", 3, func() error { return bucket.Probe(t.Context(), b) }},
+		{"probe", 2 + 4*8 + 1, func() error { return bucket.Probe(t.Context(), b) }},
 	} {
 		p.ClearFaults()
 		require.NoError(t, c.call(), c.name)

@@ -64,6 +64,8 @@ func (b *Bucket) PutIfAbsent(ctx context.Context, key string, data []byte) error
 	switch {
 	case alreadyExists(err):
 		err = fmt.Errorf("%w (%w)", bucket.ErrExists, err)
+	case isConflict(err):
+		err = fmt.Errorf("%w (%w)", bucket.ErrConflict, err)
 	case isNotImplemented(err):
 		err = fmt.Errorf("%w: %w", bucket.ErrUnconditional, err)
 	}
@@ -73,23 +75,19 @@ func (b *Bucket) PutIfAbsent(ctx context.Context, key string, data []byte) error
 	return nil
 }
 
-// alreadyExists reports whether a conditional put failed because the key exists or a concurrent put
-// of the same key conflicted.
+// alreadyExists reports whether a conditional put failed because the key exists. Status 409 does not
+// show that: the conflicting request may have failed too, or may have been a deletion.
 func alreadyExists(err error) bool {
 	resp, ok := errorResponse(err)
-	if !ok {
-		return false
-	}
-	switch resp.StatusCode {
-	case http.StatusPreconditionFailed:
-		return true
-	case http.StatusConflict:
-		// Other conflicts concern the bucket, not the key.
-		return resp.Code == "ConditionalRequestConflict" || resp.Code == "OperationAborted" ||
-			resp.Code == minio.Conflict
-	default:
-		return false
-	}
+	return ok && resp.StatusCode == http.StatusPreconditionFailed
+}
+
+// isConflict reports whether a concurrent request for the same key has made a conditional put fail.
+// Other conflicts concern the bucket.
+func isConflict(err error) bool {
+	resp, ok := errorResponse(err)
+	return ok && resp.StatusCode == http.StatusConflict &&
+		(resp.Code == "ConditionalRequestConflict" || resp.Code == "OperationAborted" || resp.Code == minio.Conflict)
 }
 
 // isNotImplemented reports whether the server responded with status 501, which indicates that it

@@ -106,7 +106,8 @@ func Update(
 		if err = writeNext(ctx, bkt, latest, next, complete); err == nil {
 			return next, nil
 		}
-		if !errors.Is(err, bucket.ErrExists) || service.Wait(ctx, rand.N(backoff)) != nil {
+		lost := errors.Is(err, bucket.ErrExists) || errors.Is(err, bucket.ErrConflict)
+		if !lost || service.Wait(ctx, rand.N(backoff)) != nil {
 			return nil, err
 		}
 	}
