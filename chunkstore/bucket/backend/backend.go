@@ -15,6 +15,7 @@ import (
 	"log/slog"
 	"maps"
 	"net/url"
+	"reflect"
 	"slices"
 	"strings"
 	"time"
@@ -71,9 +72,6 @@ func New(
 	case Azure:
 		b, err = cloud.NewAzure(cfg.Azure)
 	default:
-		if name := cmp.Or(cfg.S3.BucketName, cfg.GCS.BucketName, cfg.Azure.ContainerName); name != "" {
-			log.Warn("ignoring remote bucket because bucket.backend is filesystem", "bucket", name)
-		}
 		var files *bucket.Filesystem
 		s.Dir = cmp.Or(cfg.Filesystem.Directory, defaultDir)
 		files, err = bucket.NewFilesystem(s.Dir)
@@ -142,7 +140,8 @@ type Config struct {
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.StringVar(&c.Backend, "bucket.backend", Filesystem,
 		`Object storage backend. Use "filesystem" for a local directory, "s3" for Amazon S3 and compatible servers, `+
-			`"gcs" for Google Cloud Storage, or "azure" for Azure Blob Storage. Other backends' settings are ignored.`)
+			`"gcs" for Google Cloud Storage, or "azure" for Azure Blob Storage. The settings of other backends are `+
+			`rejected.`)
 	f.BoolVar(&c.SingleWriter, "bucket.single-writer", false,
 		"Declare that only one process ever writes to the bucket. Required for object stores that do not support "+
 			"conditional writes (put-if-absent). On such a store, a second writer would cause blocks to disappear "+
@@ -175,8 +174,8 @@ func (c *Config) LocationSetting() string {
 // KeyPrefix returns Prefix without leading and trailing slashes.
 func (c *Config) KeyPrefix() string { return strings.Trim(c.Prefix, "/") }
 
-// Validate returns the joined errors of all invalid settings. It ignores the settings of the
-// backends that are not selected.
+// Validate returns the joined errors of all invalid settings. A setting of a backend that is not
+// selected is invalid, because the blocks would not be where the operator expects them.
 func (c *Config) Validate() error {
 	var errs []error
 	if prefix := c.KeyPrefix(); prefix != "" {
@@ -203,8 +202,40 @@ func (c *Config) Validate() error {
 		errs = append(errs, settings.InSection(Azure, c.Azure.Validate()))
 	default:
 		errs = append(errs, fmt.Errorf(`backend is %q; must be "filesystem", "s3", "gcs" or "azure"`, c.Backend))
+		return errors.Join(errs...)
 	}
-	return errors.Join(errs...)
+	return errors.Join(append(errs, c.rejectOtherBackends()...)...)
+}
+
+// rejectOtherBackends returns an error for each backend that has a setting, but is not selected. A
+// default value is no setting, because -config.print writes the defaults of all backends.
+func (c *Config) rejectOtherBackends() (errs []error) {
+	var defaults Config
+	defaults.RegisterFlags(flag.NewFlagSet("", flag.ContinueOnError))
+	// The memory plan sets this size for every backend, and earlier releases printed another default.
+	defaults.S3.UploadBufferBytes = c.S3.UploadBufferBytes
+
+	for _, section := range []struct {
+		backend         string
+		given, defaults any
+	}{
+		{Filesystem, c.Filesystem, defaults.Filesystem},
+		{S3, c.S3, defaults.S3},
+		{GCS, c.GCS, defaults.GCS},
+		{Azure, c.Azure, defaults.Azure},
+	} {
+		given := reflect.ValueOf(section.given)
+		for i := 0; i < given.NumField() && section.backend != c.Backend; i++ {
+			key := given.Type().Field(i).Tag.Get("yaml")
+			isDefault := given.Field(i).IsZero() || given.Field(i).Equal(reflect.ValueOf(section.defaults).Field(i))
+			if key != "-" && !isDefault {
+				errs = append(errs, fmt.Errorf("%[1]s.%[2]s is set, but bucket.backend is %[3]q; set bucket.backend "+
+					"to %[1]q, or remove the settings of that backend", section.backend, key, c.Backend))
+				break
+			}
+		}
+	}
+	return errs
 }
 
 // ParseURL parses a bucket location given to a command-line tool. The location is a directory path,

@@ -28,15 +28,17 @@ func open(t *testing.T, cfg Config, dir string, log *bytes.Buffer) *Store {
 	return s
 }
 
-func TestValidateIgnoresUnselectedBackend(t *testing.T) {
+func TestValidateRejectsSettingsOfUnselectedBackend(t *testing.T) {
 	cfg := defaults()
 	cfg.S3.Lookup, cfg.S3.SSE = "x", "y"
-	require.NoError(t, cfg.Validate())
+	require.ErrorContains(t, cfg.Validate(), `s3.lookup is set, but bucket.backend is "filesystem"`)
 
-	cfg.Backend = S3
+	cfg.Backend, cfg.Filesystem.Directory, cfg.Azure.AccountKey = S3, "blocks", "hidden"
+	require.NotContains(t, cfg.Validate().Error(), "hidden")
 	err := cfg.Validate()
 	for _, want := range []string{
 		"s3.bucket_name is empty", "s3.endpoint is empty", `s3.lookup is "x"`, `s3.sse is "y"`,
+		"filesystem.directory is set", "azure.account_key is set",
 	} {
 		require.ErrorContains(t, err, want)
 	}
@@ -56,10 +58,9 @@ func TestFilesystem(t *testing.T) {
 	require.FileExists(t, filepath.Join(dir, "t", "key"))
 	require.Empty(t, log.String())
 
-	cfg.Filesystem.Directory, cfg.S3.BucketName = other, "metrics"
+	cfg.Filesystem.Directory = other
 	moved := open(t, cfg, dir, &log)
 	require.Empty(t, buckettest.Keys(t, moved, "", true))
-	require.Contains(t, log.String(), "ignoring remote bucket")
 
 	require.NoError(t, s.Check())
 	require.NoError(t, os.RemoveAll(dir))
