@@ -43,6 +43,10 @@ type candidate struct {
 	inspectedAs fingerprint // The state of the directory when the block was inspected.
 	// implausible is true for an incomplete block whose meta.json fails checkPlausible.
 	implausible bool
+	// hasTombstones is true if only its tombstones make the block invalid.
+	hasTombstones bool
+	// resolution is the interval of a downsampled block, in milliseconds.
+	resolution int64
 }
 
 // futureTolerance is how far a block's time range may extend past the time at which the block was
@@ -85,6 +89,7 @@ func inspectBlock(
 		}
 	}
 	if m.Thanos != nil && m.Thanos.Downsample.Resolution > 0 {
+		c.resolution = m.Thanos.Downsample.Resolution
 		return c.reject(verdictDownsampled, "resolution is %d ms", m.Thanos.Downsample.Resolution), nil
 	}
 
@@ -147,9 +152,10 @@ func (c *candidate) checkPlausible(tenantID string, m *block.Meta, written time.
 	case s.NumFloatSamples+s.NumHistogramSamples > 0 && s.NumFloatSamples+s.NumHistogramSamples != s.NumSamples:
 		c.reject(verdictInvalidMeta, "inconsistent counts: %d floats and %d histograms, but %d samples in total",
 			s.NumFloatSamples, s.NumHistogramSamples, s.NumSamples)
-	case s.NumTombstones > 0:
-		c.reject(verdictInvalidMeta, "block has %d tombstones, which are not supported", s.NumTombstones)
 	case m.TenantLabel() != "" && m.TenantLabel() != tenantID:
 		c.reject(verdictInvalidMeta, "block belongs to tenant %q", m.TenantLabel())
+	case s.NumTombstones > 0:
+		c.reject(verdictInvalidMeta, "block has %d tombstones, which are not supported", s.NumTombstones)
+		c.hasTombstones = true
 	}
 }

@@ -23,6 +23,8 @@ const (
 	unlistedBlockReason = manifest.UnlistedBlockReason
 	repairReportReason  = "a repair report in the bucket lists lost samples"
 	missingShardReason  = "a shard of an imported split block is missing"
+	downsampledReason   = "only downsampled Thanos blocks have these samples; convert them with duramenctl " +
+		"blocks upload -downsampled"
 )
 
 // reportedLoss holds the lost ranges of one repair report.
@@ -82,7 +84,8 @@ func (p *plan) planGaps(live coverage) {
 	}
 	for id, c := range p.candidates {
 		b, f := &c.block, p.listing.dirs[id]
-		unadoptable := c.verdict == verdictIncomplete || c.verdict == verdictComplete && b.FromCompactor()
+		unadoptable := c.verdict == verdictIncomplete || c.hasTombstones ||
+			c.verdict == verdictComplete && b.FromCompactor()
 		// An upload writes meta.json last, and a deletion removes it first. Without the file, b is zero.
 		if !unadoptable || c.implausible || b.Samples == 0 || !f.markedAt.IsZero() {
 			continue
@@ -105,6 +108,7 @@ func (p *plan) planGaps(live coverage) {
 		return slices.Contains(p.change.Replace, b.ULID) || slices.Contains(p.change.Unlist, b.ULID)
 	})
 	lost = withMissingShards(lost, m, staying, p.candidates)
+	lost = p.withDownsampledRanges(lost, staying)
 
 	// A manifest without blocks would make a running "duramenctl bucket copy" fail. Without a manifest,
 	// queries fail if the tenant has blocks.
@@ -182,7 +186,8 @@ func withoutGaps(lost []manifest.LostRange, reports map[ulid.ULID]reportedLoss) 
 }
 
 func isGap(l manifest.LostRange) bool {
-	return l.Reason == unlistedBlockReason || l.Reason == repairReportReason || l.Reason == missingShardReason
+	return slices.Contains(
+		[]string{unlistedBlockReason, repairReportReason, missingShardReason, downsampledReason}, l.Reason)
 }
 
 func contains(outer, inner manifest.LostRange) bool {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/chunkstore/extent"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/compactor/repair"
 )
@@ -56,6 +57,31 @@ func TestScanRecordsGapWhileBlockIsIncomplete(t *testing.T) {
 			require.Equal(t, []manifest.LostRange{permanent}, f.scan().Lost)
 		})
 	}
+}
+
+func TestScanRecordsGapForHistoryInDownsampledBlocks(t *testing.T) {
+	eu, us := map[string]string{"cluster": "eu"}, map[string]string{"cluster": "us"}
+	downsample := func(m *block.Meta) { m.Thanos.Downsample.Resolution = 300_000 }
+	f := newFixture(t)
+	f.put(spec{n: 2, labels: eu})
+	f.put(spec{n: 1, labels: us})
+	f.put(spec{n: 10, sources: []int{0, 1, 2}, labels: eu, change: downsample})
+	require.Equal(t, []int64{0, 4}, lostHours(f.scan()))
+
+	// The record of a conversion also covers samples that were deleted afterwards.
+	require.NoError(t, extent.WriteRecord(t.Context(), f.bkt, testTenant, extent.Extent{MaxTime: 2 * hour, Labels: eu}))
+	require.Equal(t, []int64{2, 4}, lostHours(f.scan()))
+	mark(t, f.bkt, 10)
+	require.Empty(t, f.scan().Lost)
+}
+
+func TestScanRecordsGapForBlockWithTombstones(t *testing.T) {
+	f := newFixture(t)
+	f.put(spec{n: 0})
+	f.put(spec{n: 1, change: func(m *block.Meta) { m.Stats.NumTombstones = 1 }})
+	require.Equal(t, []int64{2, 4}, lostHours(f.scan()))
+	f.put(spec{n: 10, sources: []int{1}})
+	require.Empty(t, f.scan().Lost)
 }
 
 func TestScanRecordsNoGapForUploadsOrRedundantBlocks(t *testing.T) {

@@ -16,6 +16,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/blockcheck"
 	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/chunkstore/extent"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
 	"github.com/duramendb/duramen/compactor/repair"
@@ -27,6 +28,8 @@ type listing struct {
 	dirs    map[ulid.ULID]*blockDir
 	rollups blockcheck.RollupObjects
 	reports map[ulid.ULID]bucket.Object // Repair reports, by repaired block.
+	// hasConversions is true if extent.RecordsFolder has an object.
+	hasConversions bool
 	// tenantMark is true if the tenant's directory contains a tenant deletion mark, as older Cortex
 	// releases write it.
 	tenantMark bool
@@ -133,6 +136,7 @@ func (l *listing) add(tenantID string, o bucket.Object) {
 	}
 
 	if !inFolder {
+		l.hasConversions = l.hasConversions || strings.HasPrefix(o.Key, tenantID+extent.RecordsFolder)
 		repaired, err := ulid.ParseStrict(strings.TrimSuffix(path.Base(o.Key), ".json"))
 		if err == nil && o.Key == repair.ReportKey(tenantID, repaired) {
 			l.reports[repaired] = o

@@ -9,6 +9,7 @@ import (
 	"github.com/oklog/ulid/v2"
 
 	"github.com/duramendb/duramen/chunkstore/block"
+	"github.com/duramendb/duramen/chunkstore/extent"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 )
 
@@ -75,6 +76,8 @@ type planInput struct {
 	listing    *listing
 	candidates map[ulid.ULID]*candidate // The blocks that are neither listed nor removed.
 	reports    map[ulid.ULID]reportedLoss
+	// conversions holds the records of the conversions of downsampled blocks, if such blocks remain.
+	conversions []extent.Extent
 	// gone holds the blocks that are in the manifest but whose meta.json is missing from the
 	// bucket, as confirmed by a direct request. The value is when the file was first found missing.
 	// It is the zero time if this process never saw the block intact, and so has no evidence of a

@@ -146,7 +146,7 @@ func (s *scan) gather(ctx context.Context) (*planInput, error) {
 		return nil, err
 	}
 	s.t.reports = in.reports
-	return in, s.loadSources(ctx, in)
+	return in, errors.Join(s.loadSources(ctx, in), s.loadConversions(ctx, in))
 }
 
 // makePlan decides how to bring a tenant's manifest and the bucket into agreement. A bucket listing can

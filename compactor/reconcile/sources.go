@@ -17,7 +17,7 @@ import (
 func (s *scan) loadSources(ctx context.Context, in *planInput) (err error) {
 	var touched []*manifest.Block
 	for _, c := range in.candidates {
-		if c.verdict == verdictComplete || c.verdict == verdictIncomplete && c.block.Samples > 0 {
+		if c.verdict == verdictComplete || c.hasTombstones || c.verdict == verdictIncomplete && c.block.Samples > 0 {
 			touched = append(touched, &c.block)
 		}
 	}

@@ -20,6 +20,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/blockcheck"
+	"github.com/duramendb/duramen/chunkstore/extent"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/cmd/duramenctl/downsampled"
@@ -38,7 +39,7 @@ const conversionNotice = `Converted blocks have one sample per series every 5 mi
 // conversion is a block to create from a part of a downsampled block.
 type conversion struct {
 	source localBlock
-	output extent
+	output extent.Extent
 }
 
 // resolution returns the interval of a downsampled block in milliseconds, or 0 for a raw block.
@@ -62,12 +63,12 @@ func (s *uploadFlags) uploadDownsampled(ctx context.Context, b *target.Bucket, d
 	if err != nil {
 		return err
 	}
-	recorded, err := readRecords(ctx, b, s.server.Tenant)
+	recorded, err := extent.ReadRecords(ctx, b, s.server.Tenant)
 	if err != nil {
 		return err
 	}
-	unrecorded := slices.DeleteFunc(stored, func(e extent) bool {
-		return slices.ContainsFunc(recorded, func(r extent) bool { return r.ULID == e.ULID })
+	unrecorded := slices.DeleteFunc(stored, func(e extent.Extent) bool {
+		return slices.ContainsFunc(recorded, func(r extent.Extent) bool { return r.ULID == e.ULID })
 	})
 	plan := s.planConversions(b.Env.Stdout, local, slices.Concat(recorded, unrecorded))
 	// The manifest rejects the ULID of a recently removed block, even if its record was deleted.
@@ -85,7 +86,7 @@ func (s *uploadFlags) uploadDownsampled(ctx context.Context, b *target.Bucket, d
 		}
 		return cli.Usagef("nothing was uploaded: add -confirm to accept the reduced precision")
 	}
-	if err := writeRecord(ctx, b, s.server.Tenant, unrecorded...); err != nil {
+	if err := extent.WriteRecord(ctx, b, s.server.Tenant, unrecorded...); err != nil {
 		return err
 	}
 	return s.convertAll(ctx, b, plan)
@@ -109,7 +110,7 @@ func printPlan(w io.Writer, plan []conversion) error {
 func (s *uploadFlags) checkRawUploaded(local []localBlock, plan []conversion) error {
 	for _, l := range local {
 		e := l.extent(s.labels)
-		overlaps := func(c conversion) bool { return e.overlaps(c.output, s.allowOverlap) }
+		overlaps := func(c conversion) bool { return e.Overlaps(c.output, s.allowOverlap) }
 		if l.resolution() == 0 && slices.ContainsFunc(plan, overlaps) {
 			return cli.Usagef("raw block %s is not in the bucket: first upload the raw blocks without -downsampled, "+
 				"or omit them from the arguments", l.ULID)
@@ -142,7 +143,9 @@ func findUnmarkedBlocks(dirs []string) (found []localBlock, _ error) {
 
 // blocksInBucket returns the tenant's manifest and its blocks. The result includes raw blocks
 // that a server has yet to add to the manifest, because converted samples must not overlap them.
-func (s *uploadFlags) blocksInBucket(ctx context.Context, b *target.Bucket) (*manifest.Manifest, []extent, error) {
+func (s *uploadFlags) blocksInBucket(
+	ctx context.Context, b *target.Bucket,
+) (*manifest.Manifest, []extent.Extent, error) {
 	inv, err := blockcheck.TakeInventory(ctx, b, b.Manifests, s.server.Tenant)
 	if err == nil {
 		err = inv.SourcesErr
@@ -171,7 +174,9 @@ func (s *uploadFlags) blocksInBucket(ctx context.Context, b *target.Bucket) (*ma
 
 // planConversions selects the time ranges of downsampled blocks that overlap neither a covering block
 // nor a block with a finer resolution. It modifies both slices, and prints warnings to w.
-func (s *uploadFlags) planConversions(w io.Writer, local []localBlock, covering []extent) (plan []conversion) {
+func (s *uploadFlags) planConversions(
+	w io.Writer, local []localBlock, covering []extent.Extent,
+) (plan []conversion) {
 	// Among overlapping blocks of one resolution, the block with the most sources has replaced the others.
 	slices.SortFunc(local, func(a, b localBlock) int {
 		return cmp.Or(cmp.Compare(a.resolution(), b.resolution()),
@@ -183,9 +188,9 @@ func (s *uploadFlags) planConversions(w io.Writer, local []localBlock, covering 
 		}
 		whole := l.extent(s.labels)
 		whole.Converted = true
-		gaps := uncovered(whole, covering, s.allowOverlap)
-		sameRange := func(a, b extent) bool { return a.MinTime == b.MinTime && a.MaxTime == b.MaxTime }
-		if !slices.EqualFunc(gaps, uncovered(whole, covering, true), sameRange) {
+		gaps := extent.Uncovered(whole, covering, s.allowOverlap)
+		sameRange := func(a, b extent.Extent) bool { return a.MinTime == b.MinTime && a.MaxTime == b.MaxTime }
+		if !slices.EqualFunc(gaps, extent.Uncovered(whole, covering, true), sameRange) {
 			fmt.Fprintf(w, "%s: skipping time ranges in which blocks with other external labels can contain series "+
 				"with %s; if they have no series in common, add -allow-overlap\n", l.ULID, labels.FromMap(whole.Labels))
 		}
@@ -202,24 +207,6 @@ func (s *uploadFlags) planConversions(w io.Writer, local []localBlock, covering 
 		covering = append(covering, whole)
 	}
 	return plan
-}
-
-// uncovered returns the parts of a block that no other block overlaps. It sorts others.
-func uncovered(rest extent, others []extent, equalLabels bool) (gaps []extent) {
-	slices.SortFunc(others, func(a, b extent) int { return cmp.Compare(a.MinTime, b.MinTime) })
-	for _, other := range others {
-		if !rest.overlaps(other, equalLabels) {
-			continue
-		}
-		if gap := rest; gap.MinTime < other.MinTime {
-			gap.MaxTime = other.MinTime
-			gaps = append(gaps, gap)
-		}
-		if rest.MinTime = other.MaxTime; rest.MinTime >= rest.MaxTime {
-			return gaps
-		}
-	}
-	return append(gaps, rest)
 }
 
 // convertAll continues after a failed conversion, unless ctx is canceled or the bucket is unavailable.
@@ -263,7 +250,7 @@ func (s *uploadFlags) convert(ctx context.Context, b *target.Bucket, c *conversi
 	if l.Stats.NumSamples == 0 {
 		_, err := fmt.Fprintf(b.Env.Stdout, "%s: no samples from %s to %s\n",
 			c.source.ULID, target.FormatTime(l.MinTime), target.FormatTime(l.MaxTime))
-		return err
+		return cmp.Or(err, extent.WriteRecord(ctx, b, s.server.Tenant, c.output)) // The record ends the gap.
 	}
 	if l.bytes, err = dirSize(l.dir); err != nil {
 		return err
@@ -276,7 +263,7 @@ func (s *uploadFlags) convert(ctx context.Context, b *target.Bucket, c *conversi
 		return err
 	}
 	if len(u.problems) == 0 {
-		if err := writeRecord(ctx, b, s.server.Tenant, c.output); err != nil {
+		if err := extent.WriteRecord(ctx, b, s.server.Tenant, c.output); err != nil {
 			return err
 		}
 	}

@@ -23,6 +23,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/blockcheck"
+	"github.com/duramendb/duramen/chunkstore/extent"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/cmd/duramenctl/target"
@@ -41,7 +42,7 @@ type uploader struct {
 
 	progress  *cli.Progress
 	writer    string
-	converted []extent // Uploaded blocks must not overlap these blocks.
+	converted []extent.Extent // Uploaded blocks must not overlap these blocks.
 
 	listed                  []localBlock // blocks that the manifest lists under their own ULID
 	sent, existing, covered int

@@ -118,6 +118,8 @@ func TestThanosDownsampledBlocks(t *testing.T) {
 
 	node := startDuramen(t, filepath.Join(dir, "duramen"), bucket, "-bucket.root-tenant=anonymous")
 	c := newClient(t, node.URL+"/prometheus", "anonymous")
+	var warning string
+	c.OnWarning = func(text string) { warning = text }
 	poll.Until(t, func() error {
 		got, err := c.Samples(t.Context(), "level", minuteTime(end), end*60_000)
 		if err == nil && (len(got) != 1 || len(got[0].Values) != 4*minutesPerDay) {
@@ -125,11 +127,16 @@ func TestThanosDownsampledBlocks(t *testing.T) {
 		}
 		return err
 	}, waitTimeout, pollInterval)
+	require.Contains(t, warning, "only downsampled Thanos blocks have these samples")
+	c.OnWarning = nil
 	bucketFlag := "-bucket=file://" + bucket + "?root_tenant=anonymous"
 	upload := []string{"blocks", "upload", bucketFlag, "-url=" + node.URL, "-downsampled", "-confirm", bucket}
 	t.Log(run(t, ctlBinary, upload...))
 	require.Contains(t, run(t, ctlBinary, upload...), "nothing to convert")
 	run(t, ctlBinary, "blocks", "check", bucketFlag)
+	poll.Until(t, func() error { // The next scan ends the gaps.
+		return c.Query(t.Context(), "count_over_time(level[30d])", minuteTime(end), new(any))
+	}, waitTimeout, pollInterval)
 
 	value := func(expr string, day int) float64 {
 		var got client.Point
