@@ -90,7 +90,8 @@ func (a *API) DataHealth(ctx context.Context, r *http.Request, tenantID string) 
 
 	selected := tenant.Selection{Tenant: tenantID}
 	o, missing := a.ObserveDataHealth(ctx, selected)
-	used, _, missingUsage := a.collectUsage(ctx, selectionParams(selected))
+	collected := a.collectUsage(ctx, selectionParams(selected))
+	used, missingUsage := collected.tenants, collected.missing
 	if len(missing) == 0 {
 		missing = missingUsage
 	}

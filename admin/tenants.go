@@ -140,51 +140,51 @@ func (a *API) Tenants(ctx context.Context, r *http.Request, tenantID string) (an
 		return nil, err
 	}
 
-	all, since, missing := a.collectUsage(ctx, url.Values{"tenant": {tenantID}, "since": {r.FormValue("since")}})
-	found := usage.Find(all, r.FormValue("find"))
+	c := a.collectUsage(ctx, url.Values{"tenant": {tenantID}, "since": {r.FormValue("since")}})
+	found := usage.Find(c.tenants, r.FormValue("find"))
 	usage.Sort(found, order)
 	return TenantList{
-		Total:   usage.Sum(all),
+		Total:   usage.Sum(c.tenants),
 		Found:   len(found),
 		Tenants: found[:min(limit, len(found))],
-		Since:   since,
-		Missing: missing,
+		Since:   c.since,
+		Missing: c.missing,
 	}, nil
 }
 
 // SliceUsage returns the cluster-wide usage of one slice of the tenants. If an instance does not respond,
-// it returns the usage that the other instances report, and an errkind.Unavailable error.
+// it returns the usage that the other instances report, and an error. The error is usage.ErrSizesMissing
+// if the other instances hold all series.
 func (a *API) SliceUsage(ctx context.Context, slice int) ([]*usage.Tenant, error) {
-	all, _, missing := a.collectUsage(ctx, selectionParams(tenant.Selection{Slice: slice}))
+	c := a.collectUsage(ctx, selectionParams(tenant.Selection{Slice: slice}))
 	// Version 0.2.0 reports all tenants.
-	all = slices.DeleteFunc(all, func(t *usage.Tenant) bool { return tenant.SliceOf(t.Tenant) != slice })
-	return all, checkComplete(missing)
+	all := slices.DeleteFunc(c.tenants, func(t *usage.Tenant) bool { return tenant.SliceOf(t.Tenant) != slice })
+	if c.err == nil && len(c.missing) > 0 {
+		return all, usage.ErrSizesMissing
+	}
+	return all, c.err
 }
 
 // ActiveSeriesByLabel counts a tenant's active series in total, and for the largest values of a label.
 func (a *API) ActiveSeriesByLabel(ctx context.Context, tenantID, label string) (ingesterapi.Cardinality, error) {
-	all, _, missing := a.collectUsage(ctx, url.Values{"tenant": {tenantID}, "label": {label}})
-	counts := ingesterapi.LabelCardinality{Name: label}
-	for value, n := range all[0].ByValue {
+	c := a.collectUsage(ctx, url.Values{"tenant": {tenantID}, "label": {label}})
+	t, counts := c.tenants[0], ingesterapi.LabelCardinality{Name: label}
+	for value, n := range t.ByValue {
 		counts.Values = append(counts.Values, ingesterapi.Count{Name: value, Value: uint64(n + 0.5)})
 	}
-	return ingesterapi.Cardinality{Series: all[0].ActiveSeries, Labels: []ingesterapi.LabelCardinality{counts}},
-		checkComplete(missing)
+	return ingesterapi.Cardinality{Series: t.ActiveSeries, Labels: []ingesterapi.LabelCardinality{counts}}, c.err
 }
 
-func checkComplete(missing []memberrpc.Unreachable) error {
-	if len(missing) == 0 {
-		return nil
-	}
-	return errkind.New(errkind.Unavailable, "usage is incomplete, because %s is unreachable: %s",
-		missing[0].Member, missing[0].Reason)
+// collectedUsage is the usage that the reachable instances have reported.
+type collectedUsage struct {
+	tenants []*usage.Tenant
+	since   int64 // see usage.Aggregate
+	missing []memberrpc.Unreachable
+	err     error // not nil if the counts of series may be too low
 }
 
-// collectUsage requests the usage from all instances. See usage.Aggregate for the first two results. If
-// params selects a tenant, that tenant is the first entry.
-func (a *API) collectUsage(
-	ctx context.Context, params url.Values,
-) (all []*usage.Tenant, since int64, missing []memberrpc.Unreachable) {
+// collectUsage requests the usage from all instances. If params selects a tenant, that tenant is the first entry.
+func (a *API) collectUsage(ctx context.Context, params url.Values) collectedUsage {
 	roles := []ring.Role{ring.RoleIngester, ring.RoleDistributor, ring.RoleCompactor, ring.RoleQuerier, ring.RoleRuler}
 	responses, missing := memberrpc.CallAll(ctx, a.proc.Members, tenantUsageMethod, params, roles...)
 	reports := map[string]usage.Report{}
@@ -200,6 +200,11 @@ func (a *API) collectUsage(
 	if tenantID := params.Get("tenant"); tenantID != "" {
 		named = []string{tenantID}
 	}
-	all, since = usage.Aggregate(snapshot, reports, a.proc.Limits, named...)
-	return all, since, missing
+	c := collectedUsage{missing: missing}
+	c.tenants, c.since = usage.Aggregate(snapshot, reports, a.proc.Limits, named...)
+	if len(missing) > 0 && !usage.CountsAllSeries(snapshot, reports) {
+		c.err = errkind.New(errkind.Unavailable, "usage is incomplete, because %s is unreachable: %s",
+			missing[0].Member, missing[0].Reason)
+	}
+	return c
 }

@@ -6,6 +6,7 @@ package usage
 
 import (
 	"cmp"
+	"errors"
 	"slices"
 
 	"github.com/duramendb/duramen/compactor"
@@ -15,6 +16,10 @@ import (
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/tenant"
 )
+
+// ErrSizesMissing means that an instance is unreachable, but the usage has all series and ingestion rates.
+// It lacks the sizes that the instance would report, and its queries and rejections.
+var ErrSizesMissing = errors.New("the sizes of some tenants may be missing")
 
 // Report holds the resource usage of each tenant, as seen by one process. Each component that runs
 // in the process, such as the ingester or the querier, fills in its own fields.
@@ -88,6 +93,9 @@ type Tenant struct {
 
 	version uint64 // manifest version from which Blocks and SizeBytes were taken
 }
+
+// HasSize reports whether a compactor has reported Blocks and SizeBytes.
+func (t *Tenant) HasSize() bool { return t.version > 0 || t.Blocks > 0 }
 
 // minGrowthBase is the smallest number of series that growth is measured against. It keeps a tenant
 // that grows from 1 to 10 series from ranking first.

@@ -64,6 +64,8 @@ func TestSeriesCountOnce(t *testing.T) {
 			name := fmt.Sprintf("%d zones without %q", zones, unreachable)
 			all, since := Aggregate(r, reports, limits)
 			require.Len(t, all, 1, name)
+			require.Equal(t, zones > 1 || unreachable == "", CountsAllSeries(r, reports), name)
+			require.False(t, CountsAllSeries(r, map[string]Report{"querier": {}}), name)
 			require.EqualValues(t, 5, since, name)
 			require.EqualValues(t, 3, all[0].Queries, name)
 			require.InDelta(t, 1.5, all[0].QueryCPUSeconds, 0, name)

@@ -34,6 +34,25 @@ func (c weightedZones) each(fn func(u ingester.TenantUsage, weight float64)) {
 	}
 }
 
+// CountsAllSeries reports whether the ingesters in reports hold a replica of every series. That is the
+// case if fewer zones than the replication factor lack a report. The ring r is nil on a single node.
+func CountsAllSeries(r *ring.Ring, reports map[string]Report) bool {
+	if r == nil {
+		return len(reports) > 0
+	}
+	isMissing := func(m ring.Member) bool { _, ok := reports[m.ID]; return !ok }
+	total, incomplete := 0, 0
+	for _, z := range r.ReadZones() {
+		if len(z.Members) > 0 {
+			total++
+		}
+		if slices.ContainsFunc(z.Members, isMissing) {
+			incomplete++
+		}
+	}
+	return incomplete == 0 || incomplete < min(total, r.RF())
+}
+
 // selectZones chooses the availability zones whose ingester reports are used to compute tenant
 // usage. The first result is for the present usage. The second result is for the past series count,
 // from which growth is computed, and omits zones whose history is too short.

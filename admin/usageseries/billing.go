@@ -13,15 +13,21 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/duramendb/duramen/admin/usage"
+	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 )
 
-// recordUsage writes the usage of one slice, and starts its attribution by label. If a member is unreachable,
-// it writes only the series about limits, because a bill must not depend on figures that are too low.
-func (r *Recorder) recordUsage(ctx context.Context, minute time.Time, slice int, attribution *errgroup.Group) error {
+// recordUsage writes the usage of one slice, and starts its attribution by label. If all replicas of some series
+// are unreachable, it writes only the series about limits, because a bill must not depend on figures that are too low.
+func (r *Recorder) recordUsage(
+	ctx context.Context, minute time.Time, slice int, lastSizes func() map[string]float64, attribution *errgroup.Group,
+) error {
 	tenants, incomplete := r.src.Usage(ctx, slice)
 	var samples []sample
+	if errors.Is(incomplete, usage.ErrSizesMissing) {
+		samples, incomplete = repeatSizes(slice, tenants, lastSizes()), nil
+	}
 	for _, t := range tenants {
 		if samples = appendLimits(samples, t); incomplete == nil {
 			samples = appendTotals(samples, t)
@@ -48,6 +54,42 @@ func (r *Recorder) recordUsage(ctx context.Context, minute time.Time, slice int,
 		}
 	}
 	return nil
+}
+
+// sizeLookback is how old the size of a tenant may be that is repeated while its compactor is unreachable.
+const sizeLookback = 15 * time.Minute
+
+// readLastSizes returns the last recorded size of each tenant that is not being deleted. It reads the stored
+// series, because the unreachable member may also be the previous owner of a slice.
+func (r *Recorder) readLastSizes(
+	ctx context.Context, minute time.Time, deleted map[string]tenantdeletion.Mark,
+) map[string]float64 {
+	ctx, cancel := context.WithTimeout(ctx, readTimeout)
+	defer cancel()
+	sizes := map[string]float64{}
+	err := r.readLast(ctx, "stored_bytes", minute.Add(-sizeLookback).UnixMilli(), minute.UnixMilli(),
+		func(lset labels.Labels, _ int64, bytes float64) { sizes[lset.Get("tenant")] = bytes })
+	if err != nil {
+		r.log.Warn("sizes of some tenants may not be recorded", "err", err)
+	}
+	for id := range deleted {
+		delete(sizes, id)
+	}
+	return sizes
+}
+
+// repeatSizes returns the last size of each tenant of a slice for which no compactor has reported a size.
+func repeatSizes(slice int, tenants []*usage.Tenant, last map[string]float64) (samples []sample) {
+	reported := map[string]bool{}
+	for _, t := range tenants {
+		reported[t.Tenant] = t.HasSize()
+	}
+	for id, bytes := range last {
+		if tenant.SliceOf(id) == slice && !reported[id] {
+			samples = append(samples, newSample("stored_bytes", id, bytes))
+		}
+	}
+	return samples
 }
 
 // appendTotals appends the samples that describe a tenant as a whole.

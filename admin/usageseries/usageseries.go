@@ -54,6 +54,7 @@ type Sources struct {
 	// IsOwner reports whether this process must record a slice of the tenants.
 	IsOwner func(slice int) bool
 	// Usage returns the usage of a slice. If the result is incomplete, it must also return an error.
+	// With usage.ErrSizesMissing, the minute is recorded.
 	Usage func(ctx context.Context, slice int) ([]*usage.Tenant, error)
 	// Health returns the reports about a slice.
 	Health func(ctx context.Context, slice int) datahealth.Observation
@@ -138,12 +139,13 @@ func (r *Recorder) Record(ctx context.Context, minute time.Time) error {
 	ctx, cancel := context.WithTimeout(ctx, collectTimeout)
 	defer cancel()
 	deletions := sync.OnceValue(func() map[string]tenantdeletion.Mark { return r.readDeletions(ctx) })
+	lastSizes := sync.OnceValue(func() map[string]float64 { return r.readLastSizes(ctx, minute, deletions()) })
 
 	// The slices run concurrently, because an unreachable member delays each of them. A failure cancels no other work.
 	var billing, health, attribution errgroup.Group
 	attribution.SetLimit(concurrentTenants)
 	for _, slice := range owned {
-		billing.Go(func() error { return r.recordUsage(ctx, minute, slice, &attribution) })
+		billing.Go(func() error { return r.recordUsage(ctx, minute, slice, lastSizes, &attribution) })
 	}
 	err := r.restore(ctx, minute, owned)
 	for _, slice := range owned {

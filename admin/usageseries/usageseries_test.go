@@ -22,6 +22,7 @@ import (
 
 	"github.com/duramendb/duramen/admin/datahealth"
 	"github.com/duramendb/duramen/admin/usage"
+	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/faketime"
@@ -116,6 +117,29 @@ func TestMinutesAreRecordedOnceOrSkipped(t *testing.T) {
 		require.InDelta(t, 3, testutil.ToFloat64(r.minutes), 0)
 		require.InDelta(t, 1, testutil.ToFloat64(r.failures), 0)
 	})
+}
+
+func TestSizeIsRepeatedWhileItsCompactorIsUnreachable(t *testing.T) {
+	head := newHead(t)
+	for i, c := range []struct {
+		tenants []*usage.Tenant
+		err     error
+	}{
+		{[]*usage.Tenant{{Tenant: "a", Blocks: 1, SizeBytes: 7}}, nil},
+		{nil, usage.ErrSizesMissing},
+		{[]*usage.Tenant{{Tenant: "a", ActiveSeries: 3}}, usage.ErrSizesMissing},
+		{[]*usage.Tenant{{Tenant: "a", Blocks: 1, SizeBytes: 9}}, usage.ErrSizesMissing},
+		{nil, nil},
+	} {
+		require.NoError(t, newRecorder(head, Sources{
+			UsageLabel: func(string) string { return "" },
+			Usage:      func(context.Context, int) ([]*usage.Tenant, error) { return c.tenants, c.err },
+			Deletions:  func(context.Context) (map[string]tenantdeletion.Mark, error) { return nil, nil },
+		}).Record(t.Context(), time.UnixMilli(int64(i+1)*60_000)))
+	}
+	require.Equal(t, map[int64]float64{60_000: 7, 120_000: 7, 180_000: 7, 240_000: 9},
+		stored(t, head, "duramen_usage_stored_bytes")[`{tenant="a"}`])
+	require.InDelta(t, 3, stored(t, head, "duramen_usage_active_series")[`{tenant="a"}`][180_000], 0)
 }
 
 func TestAttributedSeriesAddUpToTotal(t *testing.T) {

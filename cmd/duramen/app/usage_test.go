@@ -77,11 +77,11 @@ func TestClusterRecordsUsageOnceAndSkipsIncompleteMinutes(t *testing.T) {
 	minute := time.Now().Truncate(time.Minute)
 	require.NoError(t, errors.Join(record(n, minute), record(c.nodes["b-0"], minute)))
 	c.nodes["c-0"].stop()
-	require.ErrorContains(t, record(n, minute.Add(time.Minute)), "c-0 is unreachable")
+	require.NoError(t, record(n, minute.Add(time.Minute)), "the other zones have all series")
 
 	for _, selector := range []string{
 		`duramen_usage_active_series{tenant="team"}`, `duramen_usage_attributed_series{tenant="team", value="test"}`,
 	} {
-		require.Equal(t, "5", n.query(tenant.System, "sum_over_time("+selector+"[1h])", minute.Add(2*time.Minute)))
+		require.Equal(t, "10", n.query(tenant.System, "sum_over_time("+selector+"[1h])", minute.Add(2*time.Minute)))
 	}
 }
