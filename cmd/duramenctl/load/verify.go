@@ -69,7 +69,8 @@ Without TENANT, reads the samples of a "duramenctl load" run back from the serve
 with the samples that were sent:
   - An acknowledged sample must be stored exactly once, with exactly the same value.
   - A sample that was rejected, or whose outcome is unknown, may be stored at most once.
-  - No other sample may have the run's load_run label.`,
+  - No other sample may have the run's load_run label.
+The check fails if no sample was acknowledged.`,
 		Example: `duramenctl verify -bucket=./data/bucket -shallow team-a
 duramenctl verify -ledger=run.ledger -via=remote-read -show=100
 duramenctl verify -seed=1 -series=10000 -from=2026-07-30T11:50:00Z -to=2026-07-30T12:00:00Z`,
@@ -138,6 +139,12 @@ func (s *verifyFlags) verifyRun(ctx context.Context, env cli.Env, now time.Time)
 	}
 	if !report.OK() {
 		return cli.CheckFailed(verdict(report))
+	}
+	for _, t := range report.Methods {
+		if t.Found[loadledger.Acknowledged] == 0 {
+			return cli.CheckFailed(errors.New("nothing was verified, because the server has acknowledged no sample " +
+				"of the run; check the output of \"duramenctl load\""))
+		}
 	}
 	fmt.Fprintln(env.Stdout,
 		"OK: all acknowledged samples are stored exactly once and unchanged, and no unexpected samples were found")

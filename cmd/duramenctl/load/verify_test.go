@@ -99,15 +99,16 @@ func TestVerdict(t *testing.T) {
 	}
 }
 
-func TestVerifyPassesWithoutAcknowledgedSamples(t *testing.T) {
+func TestVerifyFailsWithoutAcknowledgedSamples(t *testing.T) {
 	url := startEmptyServer(t)
 	code, out, errs := verify(t, "-url="+url, "-ledger="+newLedger(t, true, loadledger.Rejected), "-via=query")
-	require.Equal(t, cli.ExitOK, code, errs)
-	require.Contains(t, out, "OK: all acknowledged samples are stored")
+	require.Equal(t, cli.ExitCheckFailed, code, out)
+	require.Contains(t, errs, "nothing was verified")
+	require.NotContains(t, out, "OK")
 	require.NotContains(t, out, "remote-read")
 
 	code, _, errs = verify(t, "-url="+url, "-ledger="+newLedger(t, false))
-	require.Equal(t, cli.ExitOK, code)
+	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, errs, "not closed")
 }
 

@@ -6,9 +6,11 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/url"
+	"strings"
 	"testing"
 	"time"
 
+	"github.com/prometheus/common/model"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
@@ -220,4 +222,14 @@ func TestRangeDefaults(t *testing.T) {
 	_, form, _, err = s.request("up", now)
 	require.NoError(t, err)
 	require.Equal(t, "36.000", form.Get("step"), "one point for each column")
+}
+
+func TestCSVHasNoFormulas(t *testing.T) {
+	var out strings.Builder
+	require.NoError(t, writeCSV(&out, model.Vector{{Value: -5, Metric: model.Metric{
+		"=name": "=1+2", "a": "+1", "b": "-1", "c": "@x", "d": "\t=1", "e": "'x", "f": "a=1", "g": "",
+	}}}))
+	require.NoError(t, writeCSV(&out, &model.String{Value: "=1"}))
+	require.Equal(t, "'=name,a,b,c,d,e,f,g,time,value\n'=1+2,'+1,'-1,'@x,'\t=1,''x,a=1,,1970-01-01T00:00:00Z,-5\n"+
+		"time,value\n1970-01-01T00:00:00Z,'=1\n", out.String())
 }

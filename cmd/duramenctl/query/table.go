@@ -10,6 +10,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	"unicode"
+	"unicode/utf8"
 
 	"github.com/prometheus/common/model"
 
@@ -155,16 +157,34 @@ func writeCSV(w io.Writer, value model.Value) error {
 	names := slices.Sorted(maps.Keys(seen))
 
 	out := csv.NewWriter(w)
-	_ = out.Write(append(slices.Clone(names), "time", "value")) // out.Error reports write errors at the end.
+	var header []string
+	for _, name := range names {
+		header = append(header, escapeFormula(name))
+	}
+	_ = out.Write(append(header, "time", "value")) // out.Error reports write errors at the end.
 	eachSample(value, func(m model.Metric, t model.Time, text string) {
 		line := make([]string, 0, len(names)+2)
 		for _, name := range names {
-			line = append(line, string(m[model.LabelName(name)]))
+			line = append(line, escapeFormula(string(m[model.LabelName(name)])))
+		}
+		if value.Type() == model.ValString {
+			text = escapeFormula(text)
 		}
 		_ = out.Write(append(line, formatTime(t.Time()), text))
 	})
 	out.Flush()
 	return out.Error()
+}
+
+// escapeFormula prepends an apostrophe to a text that a spreadsheet could evaluate. Any writer of the
+// tenant chooses the labels, and a formula can send the sheet to another host. A text that starts with
+// an apostrophe gets one too, so that removing the first apostrophe restores every text.
+func escapeFormula(text string) string {
+	first, _ := utf8.DecodeRuneInString(text)
+	if strings.ContainsRune("=+-@＝＋－＠'", first) || unicode.IsSpace(first) || unicode.IsControl(first) {
+		return "'" + text
+	}
+	return text
 }
 
 // eachSample calls f for every sample in value. The samples of each series are visited in time
