@@ -1,6 +1,7 @@
 package gossip
 
 import (
+	"context"
 	"encoding/binary"
 	"log/slog"
 	"net"
@@ -34,6 +35,12 @@ func TestOverLoopback(t *testing.T) {
 		self := Instance{
 			ID: id + "-0", Roles: []ring.Role{ring.RoleIngester}, Zone: id, StorageID: id, Address: ":9095",
 			HTTPAddress: "0.0.0.0:9009", Record: rec,
+			LookupIP: func(_ context.Context, _, host string) ([]net.IP, error) {
+				if host != "localhost" && host != "127.0.0.1" {
+					return nil, &net.DNSError{Err: "no such host", Name: host, IsNotFound: true}
+				}
+				return []net.IP{net.IPv4(127, 0, 0, 1)}, nil
+			},
 		}
 		n, err := New(cfg, ring.Config{}, self, t.TempDir(), time.Now, slog.New(slog.DiscardHandler),
 			prometheus.NewRegistry())
@@ -58,7 +65,7 @@ func TestOverLoopback(t *testing.T) {
 	require.NoError(t, err)
 
 	began = time.Now()
-	second := start("b", unresponsive.Addr().String(), "localhost:"+port, "no-such-name.invalid:7946")
+	second := start("b", unresponsive.Addr().String(), "localhost:"+port, "no-such-name.localhost:7946")
 	require.NoError(t, second.Activate(t.Context()))
 	require.Less(t, time.Since(began), streamTimeout, "an unresponsive peer must not delay joining")
 	for _, n := range []*Node{seed, second} {

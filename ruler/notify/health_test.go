@@ -12,7 +12,7 @@ import (
 )
 
 func TestHealthCheckProbesIdleAlertmanagers(t *testing.T) {
-	withTestEnv(t, "http://user:secret@2.2.2.2/secret?token=secret", func(t *testing.T, w *testEnv) {
+	withTestEnv(t, "http://user:secret@127.2.2.2/secret?token=secret", func(t *testing.T, w *testEnv) {
 		check := w.HealthCheck()
 		w.respondWith(502)
 		require.NoError(t, check(t.Context()), "no probe is due")

@@ -76,7 +76,7 @@ func withTestEnv(t *testing.T, urls string, test func(t *testing.T, w *testEnv))
 		cfg.RegisterFlags(flag.NewFlagSet("", flag.PanicOnError))
 		cfg.URLs = secret.URLs(urls)
 		var err error
-		limits := tenantURLs{"own": "http://1.1.1.1"}
+		limits := tenantURLs{"own": "http://127.1.1.1"}
 		w.Notifier, err = New(cfg, func() string { return "http://d:9009" }, limits, nil,
 			slog.New(slog.NewTextHandler(w, nil)), w.reg)
 		require.NoError(t, err)
@@ -190,31 +190,31 @@ func resolved(name string) *rules.Alert {
 }
 
 func TestEveryAddressGetsEveryAlert(t *testing.T) {
-	withTestEnv(t, "http://10.0.0.1:9093/am/, https://me:hunter2@am.example:9094", func(t *testing.T, w *testEnv) {
-		w.addresses = []string{"10.0.0.2", "10.0.0.3"}
+	withTestEnv(t, "http://127.0.0.1:9093/am/, https://me:hunter2@am.localhost:9094", func(t *testing.T, w *testEnv) {
+		w.addresses = []string{"127.0.0.2", "127.0.0.3"}
 		w.Notify("a", `up{job="x"} == 0`, firing("Down"))
 		got := w.takeReceived()
 		slices.SortFunc(got, func(a, b received) int { return strings.Compare(a.address, b.address) })
 		const linked = "http://d:9009/query?g0.expr=up%7Bjob%3D%22x%22%7D+%3D%3D+0&tenant=a"
 		ends := time.Now().Add(4 * time.Minute).UTC()
 		require.Equal(t, []received{
-			{0, "10.0.0.1", "10.0.0.1:9093", "a", "", "/am/api/v2/alerts", "Down", ends, linked},
-			{0, "10.0.0.2 am.example", "am.example:9094", "a", "me:hunter2", "/api/v2/alerts", "Down", ends, linked},
-			{0, "10.0.0.3 am.example", "am.example:9094", "a", "me:hunter2", "/api/v2/alerts", "Down", ends, linked},
+			{0, "127.0.0.1", "127.0.0.1:9093", "a", "", "/am/api/v2/alerts", "Down", ends, linked},
+			{0, "127.0.0.2 am.localhost", "am.localhost:9094", "a", "me:hunter2", "/api/v2/alerts", "Down", ends, linked},
+			{0, "127.0.0.3 am.localhost", "am.localhost:9094", "a", "me:hunter2", "/api/v2/alerts", "Down", ends, linked},
 		}, got)
-		require.Equal(t, []string{"http://10.0.0.1:9093", "https://am.example:9094"}, w.Alertmanagers("a"))
+		require.Equal(t, []string{"http://127.0.0.1:9093", "https://am.localhost:9094"}, w.Alertmanagers("a"))
 		require.EqualValues(t, 3, w.metric("notifications_sent_total"))
 
 		w.Notify("own", "up", firing("Down"))
 		require.Len(t, w.takeReceived(), 1)
-		require.Equal(t, []string{"http://1.1.1.1"}, w.Alertmanagers("own"))
+		require.Equal(t, []string{"http://127.1.1.1"}, w.Alertmanagers("own"))
 		w.Notify("a", "up")
 		require.Empty(t, w.takeReceived())
 	})
 }
 
 func TestAlertIsRetriedUntilItExpires(t *testing.T) {
-	withTestEnv(t, "http://me:hunter2@10.0.0.1", func(t *testing.T, w *testEnv) {
+	withTestEnv(t, "http://me:hunter2@127.0.0.1", func(t *testing.T, w *testEnv) {
 		w.respondWith(0)
 		w.Notify("a", "up", firing("Down"), resolved("Over"))
 		<-time.After(50 * time.Second)
@@ -245,7 +245,7 @@ func TestAlertIsRetriedUntilItExpires(t *testing.T) {
 }
 
 func TestLatestNotificationReplacesQueuedOne(t *testing.T) {
-	withTestEnv(t, "http://10.0.0.1", func(t *testing.T, w *testEnv) {
+	withTestEnv(t, "http://127.0.0.1", func(t *testing.T, w *testEnv) {
 		w.respondWith(503)
 		w.Notify("a", "up", firing("Down"))
 		w.takeReceived()
@@ -260,7 +260,7 @@ func TestLatestNotificationReplacesQueuedOne(t *testing.T) {
 }
 
 func TestRejectedAlertIsNotRetried(t *testing.T) {
-	withTestEnv(t, "http://10.0.0.1", func(t *testing.T, w *testEnv) {
+	withTestEnv(t, "http://127.0.0.1", func(t *testing.T, w *testEnv) {
 		w.respondWith(400)
 		w.Notify("a", "up", firing("Down"))
 		<-time.After(time.Minute)
@@ -272,9 +272,9 @@ func TestRejectedAlertIsNotRetried(t *testing.T) {
 // Neither an Alertmanager that never responds nor a tenant with too many alerts may delay other
 // notifications.
 func TestQueuesAreIndependent(t *testing.T) {
-	withTestEnv(t, "http://10.0.0.1,http://10.0.0.2", func(t *testing.T, w *testEnv) {
+	withTestEnv(t, "http://127.0.0.1,http://127.0.0.2", func(t *testing.T, w *testEnv) {
 		w.respond = func(ctx context.Context, address string) (int, error) {
-			if address == "10.0.0.1" {
+			if address == "127.0.0.1" {
 				<-ctx.Done()
 				return 0, ctx.Err()
 			}
@@ -305,12 +305,12 @@ func TestQueuesAreIndependent(t *testing.T) {
 }
 
 func TestStopFlushesQueues(t *testing.T) {
-	withTestEnv(t, "http://10.0.0.1,http://10.0.0.2", func(t *testing.T, w *testEnv) {
+	withTestEnv(t, "http://127.0.0.1,http://127.0.0.2", func(t *testing.T, w *testEnv) {
 		w.respondWith(0)
 		w.Notify("a", "up", firing("Down"))
 		w.takeReceived()
 		w.respond = func(ctx context.Context, address string) (int, error) {
-			if address == "10.0.0.1" {
+			if address == "127.0.0.1" {
 				<-ctx.Done()
 				return 0, ctx.Err()
 			}
@@ -333,34 +333,34 @@ func TestQueuesFollowAddressChanges(t *testing.T) {
 		w.Notify("a", "up", firing("First"))
 		require.Equal(t, "am", w.takeReceived()[0].address, "the host name is used directly if the lookup fails")
 		w.respond = func(_ context.Context, address string) (int, error) {
-			if address == "10.0.0.1 am" {
+			if address == "127.0.0.1 am" {
 				return 0, errors.New("connection refused")
 			}
 			return 200, nil
 		}
 		delivered := func() (got []string) {
 			for _, r := range w.takeReceived() {
-				if r.address != "10.0.0.1 am" {
+				if r.address != "127.0.0.1 am" {
 					got = append(got, r.address+" "+r.alert)
 				}
 			}
 			slices.Sort(got)
 			return got
 		}
-		w.addresses = []string{"10.0.0.1", "10.0.0.2"}
+		w.addresses = []string{"127.0.0.1", "127.0.0.2"}
 		<-time.After(lookupInterval + time.Second)
 		w.Notify("a", "up", firing("Second"))
 		<-time.After(lookupInterval + time.Second)
-		require.Contains(t, delivered(), "10.0.0.2 am Second")
-		w.addresses = []string{"10.0.0.2", "10.0.0.3"}
+		require.Contains(t, delivered(), "127.0.0.2 am Second")
+		w.addresses = []string{"127.0.0.2", "127.0.0.3"}
 		w.Notify("a", "up", firing("Third"))
-		require.Equal(t, []string{"10.0.0.2 am Third", "10.0.0.3 am Second", "10.0.0.3 am Third"}, delivered())
+		require.Equal(t, []string{"127.0.0.2 am Third", "127.0.0.3 am Second", "127.0.0.3 am Third"}, delivered())
 	})
 }
 
 // The client file applies only to the default Alertmanagers.
 func TestOwnAlertmanagerGetsTenantDespiteCustomHeader(t *testing.T) {
-	withTestEnv(t, "http://2.2.2.2", func(t *testing.T, w *testEnv) {
+	withTestEnv(t, "http://127.2.2.2", func(t *testing.T, w *testEnv) {
 		w.customTenantHeader = true
 		for tenantID, want := range map[string]string{"own": "own", "other": ""} {
 			w.Notify(tenantID, "up", firing("A"))
@@ -373,7 +373,7 @@ func TestOwnAlertmanagerGetsTenantDespiteCustomHeader(t *testing.T) {
 }
 
 func TestQueuesAreChargedAndDeliverInFullAccount(t *testing.T) {
-	withTestEnv(t, "http://10.0.0.1", func(t *testing.T, w *testEnv) {
+	withTestEnv(t, "http://127.0.0.1", func(t *testing.T, w *testEnv) {
 		w.accounts = memaccount.New(memaccount.Config{StateBytes: 4 << 20, DefaultLimit: 1 << 30},
 			slog.New(slog.DiscardHandler), nil)
 		state := w.accounts.NewCharge("full", memaccount.Alerts)

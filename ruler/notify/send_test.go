@@ -133,7 +133,7 @@ func TestRequestTooLargeSplitsTheBatch(t *testing.T) {
 }
 
 func TestLastResendOfResolvedAlertIsSent(t *testing.T) {
-	withTestEnv(t, "http://10.0.0.1", func(t *testing.T, w *testEnv) {
+	withTestEnv(t, "http://127.0.0.1", func(t *testing.T, w *testEnv) {
 		alert := resolved("Over")
 		alert.ResolvedAt = alert.ResolvedAt.Add(-resolvedRetention)
 		w.Notify("a", "up", alert)

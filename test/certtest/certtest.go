@@ -55,7 +55,7 @@ func New(t testing.TB) *Authority {
 	return a
 }
 
-// Issue creates a certificate for 127.0.0.1 and localhost with the given common name, and returns
+// Issue creates a certificate for 127.0.0.1, localhost and *.test.localhost with a common name, and returns
 // the paths of the certificate file and the key file. The certificate is valid for both server and
 // client authentication.
 func (a *Authority) Issue(t testing.TB, name string) (certFile, keyFile string) {
@@ -76,7 +76,7 @@ func (a *Authority) IssueUntil(t testing.TB, name string, notAfter time.Time) (c
 		NotBefore:    time.Now().Add(-time.Hour),
 		NotAfter:     notAfter,
 		IPAddresses:  []net.IP{net.IPv4(127, 0, 0, 1)},
-		DNSNames:     []string{"localhost"},
+		DNSNames:     []string{"localhost", "*.test.localhost"},
 		ExtKeyUsage:  []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 		KeyUsage:     x509.KeyUsageDigitalSignature,
 	}, a.cert, key.Public(), a.key)

@@ -29,7 +29,7 @@ const (
 
 	notificationConfig = `alertmanager_config: |
   route: {receiver: r, group_by: [alertname], group_wait: 5s, group_interval: 10s}
-  receivers: [{name: r, webhook_configs: [{url: 'http://example.com'}]}]`
+  receivers: [{name: r, webhook_configs: [{url: 'http://127.0.0.1:1'}]}]`
 )
 
 // alerting records what the receiver and the clients have observed.

@@ -238,8 +238,8 @@ func (d *Drill) setReceiver(tenantID, name string) {
 	d.must(tenantID, "POST", "/api/v1/alerts", fmt.Sprintf(`alertmanager_config: |
   route: {receiver: default, group_by: ['...'], routes: [{receiver: %s, matchers: [alertname=Down]}]}
   receivers:
-  - {name: default, webhook_configs: [{url: 'http://example.com'}]}
-  - {name: %[1]s, webhook_configs: [{url: 'http://example.com'}]}`, name))
+  - {name: default, webhook_configs: [{url: 'http://127.0.0.1:1'}]}
+  - {name: %[1]s, webhook_configs: [{url: 'http://127.0.0.1:1'}]}`, name))
 }
 
 func (d *Drill) writeFiles() {

@@ -19,10 +19,16 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/bucket/buckettest"
+	"github.com/duramendb/duramen/test/offline"
 )
 
 // The tests in this file cover responses that the emulators do not send. `make suites ONLY=clouds` runs the
 // acceptance suite.
+
+func TestMain(m *testing.M) {
+	offline.Isolate()
+	os.Exit(m.Run())
+}
 
 // open returns a client of the service whose requests go to handler, and a count of the requests.
 func open(t *testing.T, service string, handler http.HandlerFunc) (*Bucket, *atomic.Int32) {
@@ -200,6 +206,9 @@ func TestAzureUsesCredentialChainWithoutKey(t *testing.T) {
 	b, err := NewAzure(AzureConfig{AccountName: "account", ContainerName: "metrics"})
 	require.NoError(t, err)
 	require.Equal(t, "Azure container https://account.blob.core.windows.net/metrics", b.Name())
+
+	b, err = NewAzure(AzureConfig{AccountName: "account", ContainerName: "metrics", Endpoint: "https://127.0.0.1:1"})
+	require.NoError(t, err)
 	_, err = b.Stat(t.Context(), "key")
 	require.ErrorContains(t, err, "WorkloadIdentityCredential")
 }

@@ -1,9 +1,11 @@
 package s3
 
 import (
-	"context"
+	"cmp"
 	"errors"
 	"net"
+	"net/http"
+	"net/url"
 	"os"
 	"path/filepath"
 	"testing"
@@ -121,18 +123,19 @@ func TestConfiguredEndpointIsNotRewritten(t *testing.T) {
 		"s3.eu-central-1.amazonaws.com":           "metrics.s3.eu-central-1.amazonaws.com:443",
 		"s3.dualstack.eu-central-1.amazonaws.com": "metrics.s3.dualstack.eu-central-1.amazonaws.com:443",
 		"s3-fips.us-gov-west-1.amazonaws.com":     "metrics.s3-fips.us-gov-west-1.amazonaws.com:443",
-		"minio.example.net:9000":                  "minio.example.net:9000",
+		"minio.localhost:9000":                    "minio.localhost:9000",
 		"[::1]:9000":                              "[::1]:9000",
 	} {
 		cfg := validConfig()
 		cfg.Endpoint, cfg.AccessKeyID, cfg.SecretAccessKey = endpoint, "x", "y"
-		if endpoint == "minio.example.net:9000" || endpoint == "[::1]:9000" {
+		if endpoint == "minio.localhost:9000" || endpoint == "[::1]:9000" {
 			cfg.Region = "us-east-1"
 		}
 		b := openBucket(t, cfg)
 		var dialed string
-		b.transport.DialContext = func(_ context.Context, _, address string) (net.Conn, error) {
-			dialed = address
+		// The transport selects a proxy before it resolves or dials, so the request ends here.
+		b.transport.Proxy = func(r *http.Request) (*url.URL, error) {
+			dialed = net.JoinHostPort(r.URL.Hostname(), cmp.Or(r.URL.Port(), "443"))
 			return nil, errors.New("not connected")
 		}
 		_, err := b.Stat(t.Context(), "t/object")

@@ -11,11 +11,13 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
+	"github.com/duramendb/duramen/test/offline"
 	"github.com/duramendb/duramen/test/s3test"
 )
 
 func TestMain(m *testing.M) {
 	minio.DefaultRetryUnit = time.Millisecond // minio-go sleeps for this long after a failed request.
+	offline.Isolate()
 	goleak.VerifyTestMain(m)
 }
 

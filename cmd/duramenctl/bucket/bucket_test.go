@@ -208,9 +208,9 @@ func TestUsageErrors(t *testing.T) {
 			{"-from=" + dir, "-to=" + dir + "/."},
 			{"-from=" + dir, "-to=x", "-verify=perhaps"},
 			{"-from=" + dir, "-to=x", "-parallel=0"},
-			{"-from=" + dir, "-to=gs://x"},
+			{"-from=" + dir, "-to=gs://x?endpoint=http://127.0.0.1:1"},
 			{"-from=" + dir, "-to=x", "../a"},
-			{"-from=" + dir, "-to=s3://x/?endpoint=a&secret_access_key=hunter2"},
+			{"-from=" + dir, "-to=s3://x/?endpoint=127.0.0.1:1&secret_access_key=hunter2"},
 		},
 		cli.ExitFailed: {{"-from=" + dir + "/missing", "-to=" + t.TempDir()}},
 	} {

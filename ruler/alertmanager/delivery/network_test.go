@@ -209,7 +209,7 @@ func TestRelayKeepsTheSecurityOfSMTP(t *testing.T) {
 	}
 	require.NoError(t, try("$SMTP", "$SMTPS, force_implicit_tls: true"))
 	require.Len(t, s.take(), 1)
-	require.ErrorContains(t, try("$SMTP", "other-$SMTP"), "not other-example.com")
+	require.ErrorContains(t, try("$SMTP", "other.$SMTP"), "not other."+serverName)
 	require.ErrorContains(t, try("$SMTP", "$SMTP, require_tls: false"), "unencrypted connection")
 	require.ErrorContains(t, try("$SECRET", "'{{ literal'"), "wrong password <redacted>")
 	require.Empty(t, s.take())

@@ -3,7 +3,6 @@ package delivery
 import (
 	"context"
 	"crypto/tls"
-	"encoding/pem"
 	"errors"
 	"fmt"
 	"io"
@@ -29,13 +28,15 @@ import (
 	"golang.org/x/net/dns/dnsmessage"
 
 	"github.com/duramendb/duramen/ruler/alertmanager/amconfig"
+	"github.com/duramendb/duramen/test/certtest"
+	"github.com/duramendb/duramen/test/offline"
 )
 
 func TestMain(m *testing.M) {
 	os.Unsetenv("AWS_CA_BUNDLE")
-	// Package net/http reads these variables once. A client that uses them cannot reach the test servers.
-	os.Setenv("HTTP_PROXY", "http://127.0.0.1:1")
-	os.Setenv("HTTPS_PROXY", "http://127.0.0.1:1")
+	// Pushover and AWS STS have fixed host names. A client that ignores the resolver of a test cannot resolve
+	// them, and a client that uses the proxy variables cannot reach the test servers.
+	offline.Isolate()
 	goleak.VerifyTestMain(m)
 }
 
@@ -65,6 +66,10 @@ var integrations = map[string]string{
 
 const secret = "hunter2hunter2"
 
+// serverName is the host name of the test servers. Its domain is reserved for loopback. The name "localhost"
+// would not do, because the SMTP client sends passwords to it without TLS.
+const serverName = "receiver.test.localhost"
+
 // servers runs an HTTP server, an SMTP server, a proxy that leads to the HTTP handler, and a DNS server that
 // resolves each name to 127.0.0.1.
 type servers struct {
@@ -86,7 +91,12 @@ func newServers(t *testing.T, handler http.HandlerFunc) *servers {
 		s.record(r.Body)
 		handler(w, r)
 	})
-	plain, secure := httptest.NewServer(record), httptest.NewTLSServer(record)
+	authority := certtest.New(t)
+	certificate, err := tls.LoadX509KeyPair(authority.Issue(t, serverName))
+	require.NoError(t, err)
+	plain, secure := httptest.NewServer(record), httptest.NewUnstartedServer(record)
+	secure.TLS = &tls.Config{Certificates: []tls.Certificate{certificate}}
+	secure.StartTLS()
 	t.Cleanup(plain.Close)
 	t.Cleanup(secure.Close)
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -108,8 +118,9 @@ func newServers(t *testing.T, handler http.HandlerFunc) *servers {
 	go mail.Serve(starttls)
 	go mail.Serve(tls.NewListener(implicit, mail.TLSConfig))
 
-	named := strings.NewReplacer("127.0.0.1", "example.com").Replace // The certificate is valid for this name.
-	ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: secure.Certificate().Raw})
+	named := strings.NewReplacer("127.0.0.1", serverName).Replace
+	ca, err := os.ReadFile(authority.File)
+	require.NoError(t, err)
 	s.variables = strings.NewReplacer("$URL", named(plain.URL), "$SECRET", secret, "$CA", strconv.Quote(string(ca)),
 		"$SMTPS", named(implicit.Addr().String()), "$SMTP", named(starttls.Addr().String()),
 		"$PROXY", "http_config: {proxy_url: "+proxy.URL+", tls_config: {insecure_skip_verify: true}}")

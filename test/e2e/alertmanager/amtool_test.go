@@ -16,8 +16,9 @@ import (
 	"github.com/duramendb/duramen/test/e2e/processtest"
 )
 
-// routedConfig sends nothing during a test. All its secrets contain "hunter2".
-const routedConfig = `global: {smtp_smarthost: 'example.com:25', smtp_from: a@example.com, smtp_auth_password: hunter2}
+// routedConfig sends nothing during a test, and its receivers are a closed loopback port.
+// All its secrets contain "hunter2".
+const routedConfig = `global: {smtp_smarthost: '127.0.0.1:1', smtp_from: a@example.com, smtp_auth_password: hunter2}
 route:
   receiver: team
   group_by: [alertname]
@@ -25,8 +26,10 @@ route:
   routes: [{receiver: pager, matchers: [severity=page]}]
 inhibit_rules: [{source_matchers: [alertname=Down], target_matchers: [alertname=Slow]}]
 receivers:
-- {name: team, slack_configs: [{api_url: 'https://example.com/hunter2'}], email_configs: [{to: b@example.com}]}
-- {name: pager, pagerduty_configs: [{routing_key: hunter2}], webhook_configs: [{url: 'https://example.com/hunter2'}]}
+- {name: team, slack_configs: [{api_url: 'https://127.0.0.1:1/hunter2'}], email_configs: [{to: b@example.com}]}
+- name: pager
+  pagerduty_configs: [{url: 'https://127.0.0.1:1', routing_key: hunter2}]
+  webhook_configs: [{url: 'https://127.0.0.1:1/hunter2'}]
 `
 
 // startWithTokens starts a node on which the tenants a and b have a token that equals their ID. The token

@@ -126,11 +126,11 @@ func TestTenantAlertmanagerUsesProxyAndItsOwnPassword(t *testing.T) {
 	handler, next := recordRequests(t)
 	proxy := httptest.NewServer(handler)
 	t.Cleanup(proxy.Close)
-	startAlertingNode(t, "", "http://team:team-password@alertmanager.invalid",
+	startAlertingNode(t, "", "http://team:team-password@127.0.0.2:1",
 		"basic_auth: {username: operator, password: operator-password}\nproxy_url: "+proxy.URL)
 
 	r := next()
-	require.Equal(t, "alertmanager.invalid", r.Host)
+	require.Equal(t, "127.0.0.2:1", r.Host)
 	_, password, _ := r.BasicAuth()
 	require.Equal(t, "team-password", password)
 }

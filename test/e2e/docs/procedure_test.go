@@ -14,6 +14,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/e2e/processtest"
+	"github.com/duramendb/duramen/test/offline"
 	"github.com/duramendb/duramen/test/repo"
 )
 
@@ -107,6 +108,7 @@ func newProcedure(t *testing.T, page, name string) *procedure {
 // startNode starts Duramen in the working directory with the given configuration file content.
 func (s *procedure) startNode(config string, args ...string) {
 	s.t.Helper()
+	offline.RequireLoopback(s.t, config)
 	file := filepath.Join(s.dir, "duramen.yaml")
 	require.NoError(s.t, os.WriteFile(file, []byte(config), 0o644))
 	spec, err := process.Duramen(duramenBinary, s.work, "-config.file="+file, "-ingester.min-free-bytes=1")

@@ -21,7 +21,7 @@ alertmanager_config: |
   route: {receiver: team}
   receivers:
   - name: team
-    slack_configs: [{api_url: 'https://hooks.example/secret', text: '{{ template "team" . }}'}]
+    slack_configs: [{api_url: 'https://127.0.0.1:1/secret', text: '{{ template "team" . }}'}]
 `
 
 func cortexAlertmanagerArgs(t *testing.T) []string {

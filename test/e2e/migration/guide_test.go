@@ -15,6 +15,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/e2e/processtest"
+	"github.com/duramendb/duramen/test/offline"
 	"github.com/duramendb/duramen/test/poll"
 	"github.com/duramendb/duramen/test/repo"
 )
@@ -104,8 +105,9 @@ func (g *guide) shell(script string, code int) string {
 		script = strings.ReplaceAll(script, "http://localhost:9009", g.duramen.URL)
 	}
 	script = strings.NewReplacer(g.replacements...).Replace(script)
+	offline.RequireLoopback(g.t, script)
 	cmd := exec.CommandContext(g.t.Context(), "bash", "-euo", "pipefail", "-c", script)
-	cmd.Dir, cmd.Env = g.dir, env
+	cmd.Dir, cmd.Env = g.dir, append(env, offline.Environ()...)
 	out, err := cmd.CombinedOutput()
 	g.t.Logf("%s\n%s", script, out)
 	require.Equal(g.t, code, cmd.ProcessState.ExitCode(), err)
@@ -118,6 +120,7 @@ func (g *guide) start(config, tenant string) *client.Client {
 	if g.duramen != nil {
 		require.NoError(g.t, g.duramen.Terminate(time.Minute))
 	}
+	offline.RequireLoopback(g.t, config)
 	g.duramen = processtest.Duramen(g.t, duramenBinary, g.dir, "-ingester.min-free-bytes=1",
 		"-config.file="+g.writeFile("duramen.yaml", config), "-manifest.reconcile-interval=1s")
 	c := client.Duramen(g.duramen.URL, tenant)

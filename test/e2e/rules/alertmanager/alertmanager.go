@@ -24,7 +24,7 @@ import (
 
 // Receiver is a placeholder URL for Alertmanager configurations. StartWith replaces it with the URL
 // of the recording webhook receiver.
-const Receiver = "http://receiver.example/"
+const Receiver = "http://127.0.0.1:1/"
 
 // config is the default Alertmanager configuration. It sends a separate notification for each alert
 // after one second, and does not repeat notifications during a test.
