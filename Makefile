@@ -20,7 +20,7 @@ help: ## list the targets
 	@grep -hE '^[a-z]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z]+):.*## /\1\t/' | expand -t 10
 
 run: ## run a single node on loopback, with its data in ./data
-	$(GO) run ./cmd/duramen -server.http-listen-address=127.0.0.1:9009 -server.grpc-listen-address=127.0.0.1:9095
+	$(GO) run ./cmd/duramen
 
 # The demo builds Prometheus with Duramen's dependency versions, so that both share most compiled
 # packages. Building Prometheus from the tools module would take twice as long.

@@ -41,10 +41,10 @@ type Process struct {
 	Roles     []ring.Role
 	StartTime time.Time
 	DataDir   string
+	// FailureDomain is what the placement of the zones keeps apart.
+	FailureDomain ring.FailureDomain
 	// MemoryLimit is the memory limit of the process, in bytes.
 	MemoryLimit int64
-	// RequiresTokens is true if the process has a credentials file.
-	RequiresTokens bool
 	// DeletionDelay is how long a block stays in the bucket after its removal from the manifest.
 	DeletionDelay time.Duration
 	// HTTPAddress returns the advertised address of the HTTP server.

@@ -79,7 +79,7 @@ func (a *API) ServeCluster(w http.ResponseWriter, r *http.Request) {
 	if snapshot == nil {
 		cluster.Health = singleNodeHealth(cluster.Members[0])
 	} else {
-		cluster.Health = snapshot.Health(conditionOf(cluster.Members))
+		cluster.Health = snapshot.HealthIn(a.proc.FailureDomain, conditionOf(cluster.Members))
 		peers := slices.DeleteFunc(slices.Clone(cluster.Members),
 			func(m ClusterMember) bool { return m.Member == cluster.Self })
 		if len(peers) > 0 && !slices.ContainsFunc(peers, func(m ClusterMember) bool { return !m.unreachable() }) {
@@ -89,7 +89,6 @@ func (a *API) ServeCluster(w http.ResponseWriter, r *http.Request) {
 	}
 
 	cluster.addFailingChecks()
-	cluster.addUnprotectedMembers()
 	var firing []string
 	for _, m := range cluster.Members {
 		if m.Health != nil {
@@ -274,32 +273,6 @@ func (c *ClusterHealth) addFailingChecks() {
 	case len(names) > 0 && c.Level == ring.LevelOK:
 		c.Level = ring.LevelWarn
 		c.Summary = fmt.Sprintf("Needs attention: %s. %s", strings.Join(names, ", "), c.Summary)
-	}
-}
-
-// addUnprotectedMembers reports the members that have no credentials file while others have one. A
-// client can bypass all tokens by sending its requests to such a member.
-func (c *ClusterHealth) addUnprotectedMembers() {
-	var unprotected []string
-	protected := false
-	for _, m := range c.Members {
-		switch {
-		case m.Health == nil:
-		case m.Health.RequiresTokens:
-			protected = true
-		default:
-			unprotected = append(unprotected, m.Member)
-		}
-	}
-	if !protected || len(unprotected) == 0 {
-		return
-	}
-
-	c.Reasons = append(c.Reasons, strings.Join(unprotected, ", ")+
-		": auth.credentials_file is not set, so any client can access all tenants without a token")
-	if c.Level == ring.LevelOK {
-		c.Level = ring.LevelWarn
-		c.Summary = "Needs attention: some instances require no token. " + c.Summary
 	}
 }
 

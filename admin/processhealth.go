@@ -51,8 +51,6 @@ type ProcessHealth struct {
 	MemoryLimit int64 `json:"memory_limit_bytes,omitempty"`
 	// RejectsWrites is the reason why the ingester rejects writes, or "" if it accepts them.
 	RejectsWrites string `json:"rejects_writes,omitempty"`
-	// RequiresTokens is true if the instance has a credentials file.
-	RequiresTokens bool `json:"requires_tokens,omitempty"`
 	// FiringAlerts holds the names of the bundled alerts that fire, if this instance evaluates them.
 	FiringAlerts []string `json:"firing_alerts,omitempty"`
 	// RingVersion identifies the instance's membership record and placement.
@@ -65,7 +63,7 @@ const callerTimeParam = "now"
 
 // reportHealth returns the health of this instance. It is the handler of healthMethod.
 func (a *API) reportHealth(ctx context.Context, params url.Values) (ProcessHealth, error) {
-	h := ProcessHealth{Started: a.proc.StartTime.UnixMilli(), RequiresTokens: a.proc.RequiresTokens}
+	h := ProcessHealth{Started: a.proc.StartTime.UnixMilli()}
 	if callerTime, err := strconv.ParseInt(params.Get(callerTimeParam), 10, 64); err == nil {
 		h.ClockAhead = time.Now().UnixMilli() - callerTime
 	}

@@ -20,6 +20,7 @@ COPY --from=build /out/root/ /
 USER 65532:65532
 WORKDIR /
 VOLUME /data
+# The first start generates tokens. Print one with: docker exec CONTAINER duramenctl token show write
 # HTTP (9009), gRPC between instances (9095) and memberlist gossip (7946).
 EXPOSE 9009 9095 7946 7946/udp
 ENTRYPOINT ["/bin/duramen"]

@@ -37,6 +37,17 @@ const (
 	LevelBad  Level = "bad"  // Some writes or queries fail.
 )
 
+// FailureDomain is the largest unit of infrastructure that is known to hold at most one zone.
+type FailureDomain string
+
+// The failure domains.
+const (
+	// ZoneDomain means that each zone is a separate site, such as an availability zone.
+	ZoneDomain FailureDomain = "zone"
+	// NodeDomain means that the zones use different machines, which may be at one site.
+	NodeDomain FailureDomain = "node"
+)
+
 // Health summarizes the availability of the cluster and its remaining fault tolerance.
 type Health struct {
 	Level Level `json:"level"`
@@ -60,7 +71,12 @@ type Health struct {
 //   - A distributor and a querier must be available. So must a ruler and a store-gateway, if the
 //     cluster depends on them.
 func (r *Ring) Health(condition func(Member) Condition) Health {
-	v := healthEvaluator{ring: r, condition: condition}
+	return r.HealthIn(ZoneDomain, condition)
+}
+
+// HealthIn is like Health, but its summary promises to survive only failures of the given domain.
+func (r *Ring) HealthIn(domain FailureDomain, condition func(Member) Condition) Health {
+	v := healthEvaluator{ring: r, domain: domain, condition: condition}
 	v.checkReads()
 	v.checkWrites()
 	v.checkRoles()
@@ -89,6 +105,7 @@ func (r *Ring) Health(condition func(Member) Condition) Health {
 // healthEvaluator collects the intermediate results of Ring.Health.
 type healthEvaluator struct {
 	ring      *Ring
+	domain    FailureDomain
 	condition func(Member) Condition
 
 	zones         []string // zones that a query must consider
@@ -332,6 +349,10 @@ func (v *healthEvaluator) describeTolerance(spare int) string {
 		return strings.ToUpper(text[:1]) + text[1:]
 	case spare > 0:
 		how := cmp.Or(map[int]string{1: "one zone"}[spare], strconv.Itoa(spare)+" zones")
+		if v.domain == NodeDomain {
+			return strings.TrimSpace(fmt.Sprintf("Any %s can be restarted, or any %s can fail%s. The zones may share "+
+				"an availability zone. %s", how, strings.Replace(how, "zone", "node", 1), but, why))
+		}
 		return strings.TrimSpace(fmt.Sprintf("Any %s can fail or be restarted%s. %s", how, but, why))
 	case len(v.reasons) > 0 && len(v.available) < len(v.zones):
 		return "Do not restart another zone: " + why

@@ -3,6 +3,7 @@ package ring
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -273,6 +274,9 @@ func TestHealth(t *testing.T) {
 				rec.MarkUnproven(rec.Holder(id), false, 0)
 			}
 			r := New(Config{}, rec, entriesOf(members), start.Add(time.Second))
+			onNodes := r.HealthIn(NodeDomain, func(m Member) Condition { return conditions[m.ID] }).Summary
+			require.NotRegexp(t, "zones? can fail", onNodes)
+			require.Equal(t, strings.Contains(c.want, "can fail"), strings.Contains(onNodes, "may share"), onNodes)
 			h := r.Health(func(m Member) Condition { return conditions[m.ID] })
 			require.Equal(t, c.want, h.Summary)
 			require.Equal(t, c.level, h.Level)

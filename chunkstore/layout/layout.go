@@ -70,6 +70,8 @@ func Kinds() []Kind {
 		{Name: "tenant deletion mark", Pattern: "__markers__/<tenant>/", Copy: Skipped, Outlives: true},
 
 		{Name: "identity", Pattern: "~duramen/identity.json", Copy: Dedicated},
+		// A restored installation must not accept tokens that its operator has replaced since.
+		{Name: "hashes of generated tokens", Pattern: "~duramen/generated-credentials.yaml", Copy: Skipped},
 		{Name: "receipt", Pattern: "~duramen/receipts/", Copy: Dedicated},
 		{Name: "time of the last backup", Pattern: "~duramen/last-backup", Copy: Skipped},
 		// A restored bucket must not wait for the disks of the old cluster. Running ingesters write the record back.

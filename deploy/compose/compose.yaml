@@ -17,6 +17,10 @@ x-duramen: &duramen
     DURAMEN_MEMBERLIST_BIND_ADDRESS: 0.0.0.0:7946
     DURAMEN_MEMBERLIST_JOIN: duramen-a:7946,duramen-b:7946,duramen-c:7946
     DURAMEN_MEMBERLIST_CLUSTER_LABEL: compose
+    # A demo key. Create your own with: openssl rand -base64 32
+    DURAMEN_MEMBERLIST_ENCRYPTION_KEYS: ZHVyYW1lbi1jb21wb3NlLWRlbW8ta2V5LTMyLWJ5dGU=
+    # Only this machine and the containers below reach the HTTP port, so clients need no token.
+    DURAMEN_AUTH_EXTERNAL: "true"
     DURAMEN_RULER_ALERTMANAGER_URLS: http://alertmanager:9093
     # Prometheus evaluates the bundled alerts and sends them to the same Alertmanager.
     DURAMEN_OWN_METRICS_CLUSTER_ALERTS: "false"
@@ -77,7 +81,13 @@ services:
     restart: unless-stopped
   grafana:
     image: grafana/grafana:12.3.0
-    environment: {GF_AUTH_ANONYMOUS_ENABLED: "true", GF_AUTH_ANONYMOUS_ORG_ROLE: Admin}
+    environment:
+      GF_AUTH_ANONYMOUS_ENABLED: "true"
+      GF_AUTH_ANONYMOUS_ORG_ROLE: Admin
+      GF_ANALYTICS_REPORTING_ENABLED: "false"
+      GF_ANALYTICS_CHECK_FOR_UPDATES: "false"
+      GF_ANALYTICS_CHECK_FOR_PLUGIN_UPDATES: "false"
+      GF_NEWS_NEWS_FEED_ENABLED: "false"
     volumes:
       - ./grafana:/etc/grafana/provisioning/datasources:ro
       - ../grafana/provisioning/dashboards:/etc/grafana/provisioning/dashboards:ro

@@ -146,7 +146,8 @@ func (d *demo) launch(
 
 	fmt.Fprintln(d.out, "Starting Duramen and loading one day of example data for two tenants …")
 	node, err := d.spec("duramen", duramen, "/ready", "-data-dir="+filepath.Join(d.dir, "duramen", "data"),
-		"-server.http-listen-address="+duramen, "-server.grpc-listen-address=127.0.0.1:0")
+		"-server.http-listen-address="+duramen, "-server.grpc-listen-address=127.0.0.1:0",
+		"-server.enable-admin-api=true") // The data is an example, and the web UI must list all tenants.
 	if err != nil {
 		return err
 	}

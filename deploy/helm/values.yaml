@@ -42,7 +42,7 @@ imagePullSecrets: []
 # By default, the shape "single" stores the blocks on its volume.
 bucket:
   # Secret whose entries become environment variables, such as DURAMEN_BUCKET_S3_ACCESS_KEY_ID and
-  # DURAMEN_BUCKET_S3_SECRET_ACCESS_KEY. If empty, the pods use workload identity.
+  # DURAMEN_BUCKET_S3_SECRET_ACCESS_KEY. For workload identity on AWS, set s3.iam to true instead.
   existingSecret: ""
 
 # Any other section of the configuration file, such as {limits: {retention_period: 400d}}. A change
@@ -65,8 +65,9 @@ overridesSecret: ""
 # "helm upgrade" validates it and restarts the rulers.
 alertmanagerSecret: ""
 
+# Without these values, a new installation generates its tokens, in a Secret whose name ends in "-tokens".
 auth:
-  # Secret that enables tokens. It has these entries:
+  # Secret with your own tokens. It has these entries:
   #   credentials.yaml  the credentials file
   #   monitor-token     a token with the permission "monitor", if podMonitor is enabled
   #   test-token        a token that may read and write the tenant "helm-test", for "helm test"
@@ -81,8 +82,8 @@ auth:
   # Secret whose entries become files in /etc/duramen/auth-files, such as the client secret of an issuer.
   # Without existingSecret, it also holds monitor-token and test-token.
   filesSecret: ""
-  # Allows ingress, httpRoute and external Services without tokens. Also allows the removal of all credentials.
-  # Set it only if a proxy authenticates all clients.
+  # Declares that a proxy or the network authenticates all clients. Without credentials, requests then need no token,
+  # and every client that reaches the pods can read and write all tenants.
   exposeWithoutTokens: false
 
 clusterKey:
@@ -92,7 +93,8 @@ clusterKey:
   secrets: []
 
 # Each sample is stored in three zones. The names cannot change. Set a nodeSelector for each zone,
-# such as {topology.kubernetes.io/zone: eu-central-1a}. Without it, the zones only use different nodes.
+# such as {topology.kubernetes.io/zone: eu-central-1a}. Without it, the zones use different nodes,
+# and only prefer different availability zones.
 zones:
   - {name: a, nodeSelector: {}}
   - {name: b, nodeSelector: {}}
@@ -174,7 +176,6 @@ rbac:
 # The four Services for clients. The section also accepts loadBalancerClass, loadBalancerSourceRanges,
 # externalTrafficPolicy, internalTrafficPolicy, trafficDistribution, sessionAffinity, ipFamilyPolicy and ipFamilies.
 service:
-  # NodePort and LoadBalancer require tokens.
   type: ClusterIP
   port: 9009
   # Routes the clients of the Services "write" and "read" to pods in their own zone, or to all pods if that zone has
@@ -259,7 +260,7 @@ networkPolicy:
   # NetworkPolicy peers that may use the HTTP port, in addition to this release. If empty, all may.
   httpFrom: []
 
-# Serves all HTTP endpoints under one host name. It requires auth.existingSecret or auth.credentials.
+# Serves all HTTP endpoints under one host name.
 ingress:
   enabled: false
   className: ""

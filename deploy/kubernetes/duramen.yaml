@@ -346,6 +346,7 @@ spec:
             - -target=distributor
             - -config.file=/etc/duramen/config/duramen.yaml
             - -limits.overrides-file=/etc/duramen/overrides/overrides.yaml
+            - -auth.credentials-file=/etc/duramen/auth/credentials.yaml
             - -data-dir=/data
             - -server.http-listen-address=:9009
             - -server.grpc-listen-address=:9095
@@ -355,6 +356,7 @@ spec:
             - -memberlist.cluster-label=duramen.duramen
             - -ring.instance-id=$(POD_NAME)
             - -ring.instance-addr=$(POD_IP)
+            - -ring.failure-domain=node
           envFrom:
             - secretRef: {name: "duramen-bucket"}
           env:
@@ -386,9 +388,14 @@ spec:
             - {name: tmp, mountPath: /tmp}
             - {name: config, mountPath: /etc/duramen/config, readOnly: true}
             - {name: overrides, mountPath: /etc/duramen/overrides, readOnly: true}
+            - {name: auth, mountPath: /etc/duramen/auth, readOnly: true}
       volumes:
         - {name: data, emptyDir: {}}
         - {name: overrides, configMap: {name: duramen-overrides}}
+        - name: auth
+          secret:
+            secretName: "duramen-tokens"
+            items: [{key: credentials.yaml, path: credentials.yaml}]
         - {name: tmp, emptyDir: {}}
         - name: config
           downwardAPI:
@@ -480,6 +487,7 @@ spec:
             - -target=querier
             - -config.file=/etc/duramen/config/duramen.yaml
             - -limits.overrides-file=/etc/duramen/overrides/overrides.yaml
+            - -auth.credentials-file=/etc/duramen/auth/credentials.yaml
             - -data-dir=/data
             - -server.http-listen-address=:9009
             - -server.grpc-listen-address=:9095
@@ -489,6 +497,7 @@ spec:
             - -memberlist.cluster-label=duramen.duramen
             - -ring.instance-id=$(POD_NAME)
             - -ring.instance-addr=$(POD_IP)
+            - -ring.failure-domain=node
             - -ring.instance-zone=a
           envFrom:
             - secretRef: {name: "duramen-bucket"}
@@ -521,9 +530,14 @@ spec:
             - {name: tmp, mountPath: /tmp}
             - {name: config, mountPath: /etc/duramen/config, readOnly: true}
             - {name: overrides, mountPath: /etc/duramen/overrides, readOnly: true}
+            - {name: auth, mountPath: /etc/duramen/auth, readOnly: true}
       volumes:
         - {name: data, emptyDir: {}}
         - {name: overrides, configMap: {name: duramen-overrides}}
+        - name: auth
+          secret:
+            secretName: "duramen-tokens"
+            items: [{key: credentials.yaml, path: credentials.yaml}]
         - {name: tmp, emptyDir: {}}
         - name: config
           downwardAPI:
@@ -615,6 +629,7 @@ spec:
             - -target=querier
             - -config.file=/etc/duramen/config/duramen.yaml
             - -limits.overrides-file=/etc/duramen/overrides/overrides.yaml
+            - -auth.credentials-file=/etc/duramen/auth/credentials.yaml
             - -data-dir=/data
             - -server.http-listen-address=:9009
             - -server.grpc-listen-address=:9095
@@ -624,6 +639,7 @@ spec:
             - -memberlist.cluster-label=duramen.duramen
             - -ring.instance-id=$(POD_NAME)
             - -ring.instance-addr=$(POD_IP)
+            - -ring.failure-domain=node
             - -ring.instance-zone=b
           envFrom:
             - secretRef: {name: "duramen-bucket"}
@@ -656,9 +672,14 @@ spec:
             - {name: tmp, mountPath: /tmp}
             - {name: config, mountPath: /etc/duramen/config, readOnly: true}
             - {name: overrides, mountPath: /etc/duramen/overrides, readOnly: true}
+            - {name: auth, mountPath: /etc/duramen/auth, readOnly: true}
       volumes:
         - {name: data, emptyDir: {}}
         - {name: overrides, configMap: {name: duramen-overrides}}
+        - name: auth
+          secret:
+            secretName: "duramen-tokens"
+            items: [{key: credentials.yaml, path: credentials.yaml}]
         - {name: tmp, emptyDir: {}}
         - name: config
           downwardAPI:
@@ -750,6 +771,7 @@ spec:
             - -target=querier
             - -config.file=/etc/duramen/config/duramen.yaml
             - -limits.overrides-file=/etc/duramen/overrides/overrides.yaml
+            - -auth.credentials-file=/etc/duramen/auth/credentials.yaml
             - -data-dir=/data
             - -server.http-listen-address=:9009
             - -server.grpc-listen-address=:9095
@@ -759,6 +781,7 @@ spec:
             - -memberlist.cluster-label=duramen.duramen
             - -ring.instance-id=$(POD_NAME)
             - -ring.instance-addr=$(POD_IP)
+            - -ring.failure-domain=node
             - -ring.instance-zone=c
           envFrom:
             - secretRef: {name: "duramen-bucket"}
@@ -791,9 +814,14 @@ spec:
             - {name: tmp, mountPath: /tmp}
             - {name: config, mountPath: /etc/duramen/config, readOnly: true}
             - {name: overrides, mountPath: /etc/duramen/overrides, readOnly: true}
+            - {name: auth, mountPath: /etc/duramen/auth, readOnly: true}
       volumes:
         - {name: data, emptyDir: {}}
         - {name: overrides, configMap: {name: duramen-overrides}}
+        - name: auth
+          secret:
+            secretName: "duramen-tokens"
+            items: [{key: credentials.yaml, path: credentials.yaml}]
         - {name: tmp, emptyDir: {}}
         - name: config
           downwardAPI:
@@ -890,6 +918,7 @@ spec:
             - -target=compactor
             - -config.file=/etc/duramen/config/duramen.yaml
             - -limits.overrides-file=/etc/duramen/overrides/overrides.yaml
+            - -auth.credentials-file=/etc/duramen/auth/credentials.yaml
             - -data-dir=/data
             - -server.http-listen-address=:9009
             - -server.grpc-listen-address=:9095
@@ -899,6 +928,7 @@ spec:
             - -memberlist.cluster-label=duramen.duramen
             - -ring.instance-id=$(POD_NAME)
             - -ring.instance-addr=$(POD_IP)
+            - -ring.failure-domain=node
           envFrom:
             - secretRef: {name: "duramen-bucket"}
           env:
@@ -930,8 +960,13 @@ spec:
             - {name: tmp, mountPath: /tmp}
             - {name: config, mountPath: /etc/duramen/config, readOnly: true}
             - {name: overrides, mountPath: /etc/duramen/overrides, readOnly: true}
+            - {name: auth, mountPath: /etc/duramen/auth, readOnly: true}
       volumes:
         - {name: overrides, configMap: {name: duramen-overrides}}
+        - name: auth
+          secret:
+            secretName: "duramen-tokens"
+            items: [{key: credentials.yaml, path: credentials.yaml}]
         - {name: tmp, emptyDir: {}}
         - name: config
           downwardAPI:
@@ -1028,6 +1063,7 @@ spec:
             - -target=ruler
             - -config.file=/etc/duramen/config/duramen.yaml
             - -limits.overrides-file=/etc/duramen/overrides/overrides.yaml
+            - -auth.credentials-file=/etc/duramen/auth/credentials.yaml
             - -data-dir=/data
             - -server.http-listen-address=:9009
             - -server.grpc-listen-address=:9095
@@ -1037,6 +1073,7 @@ spec:
             - -memberlist.cluster-label=duramen.duramen
             - -ring.instance-id=$(POD_NAME)
             - -ring.instance-addr=$(POD_IP)
+            - -ring.failure-domain=node
           envFrom:
             - secretRef: {name: "duramen-bucket"}
           env:
@@ -1068,8 +1105,13 @@ spec:
             - {name: tmp, mountPath: /tmp}
             - {name: config, mountPath: /etc/duramen/config, readOnly: true}
             - {name: overrides, mountPath: /etc/duramen/overrides, readOnly: true}
+            - {name: auth, mountPath: /etc/duramen/auth, readOnly: true}
       volumes:
         - {name: overrides, configMap: {name: duramen-overrides}}
+        - name: auth
+          secret:
+            secretName: "duramen-tokens"
+            items: [{key: credentials.yaml, path: credentials.yaml}]
         - {name: tmp, emptyDir: {}}
         - name: config
           downwardAPI:
@@ -1166,6 +1208,7 @@ spec:
             - -target=store-gateway
             - -config.file=/etc/duramen/config/duramen.yaml
             - -limits.overrides-file=/etc/duramen/overrides/overrides.yaml
+            - -auth.credentials-file=/etc/duramen/auth/credentials.yaml
             - -data-dir=/data
             - -server.http-listen-address=:9009
             - -server.grpc-listen-address=:9095
@@ -1175,6 +1218,7 @@ spec:
             - -memberlist.cluster-label=duramen.duramen
             - -ring.instance-id=$(POD_NAME)
             - -ring.instance-addr=$(POD_IP)
+            - -ring.failure-domain=node
           envFrom:
             - secretRef: {name: "duramen-bucket"}
           env:
@@ -1206,8 +1250,13 @@ spec:
             - {name: tmp, mountPath: /tmp}
             - {name: config, mountPath: /etc/duramen/config, readOnly: true}
             - {name: overrides, mountPath: /etc/duramen/overrides, readOnly: true}
+            - {name: auth, mountPath: /etc/duramen/auth, readOnly: true}
       volumes:
         - {name: overrides, configMap: {name: duramen-overrides}}
+        - name: auth
+          secret:
+            secretName: "duramen-tokens"
+            items: [{key: credentials.yaml, path: credentials.yaml}]
         - {name: tmp, emptyDir: {}}
         - name: config
           downwardAPI:
@@ -1277,7 +1326,34 @@ spec:
         seccompProfile:
           type: RuntimeDefault
       affinity:
+        podAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+          - podAffinityTerm:
+              labelSelector:
+                matchLabels:
+                  app.kubernetes.io/instance: duramen
+                  app.kubernetes.io/name: duramen
+                  duramen/ingester: "true"
+                  duramen/server: "true"
+                  duramen/zone: a
+              topologyKey: topology.kubernetes.io/zone
+            weight: 100
         podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+          - podAffinityTerm:
+              labelSelector:
+                matchExpressions:
+                - key: duramen/zone
+                  operator: NotIn
+                  values:
+                  - a
+                matchLabels:
+                  app.kubernetes.io/instance: duramen
+                  app.kubernetes.io/name: duramen
+                  duramen/ingester: "true"
+                  duramen/server: "true"
+              topologyKey: topology.kubernetes.io/zone
+            weight: 100
           requiredDuringSchedulingIgnoredDuringExecution:
           - labelSelector:
               matchExpressions:
@@ -1307,6 +1383,7 @@ spec:
             - -target=ingester
             - -config.file=/etc/duramen/config/duramen.yaml
             - -limits.overrides-file=/etc/duramen/overrides/overrides.yaml
+            - -auth.credentials-file=/etc/duramen/auth/credentials.yaml
             - -data-dir=/data
             - -server.http-listen-address=:9009
             - -server.grpc-listen-address=:9095
@@ -1316,6 +1393,7 @@ spec:
             - -memberlist.cluster-label=duramen.duramen
             - -ring.instance-id=$(POD_NAME)
             - -ring.instance-addr=$(POD_IP)
+            - -ring.failure-domain=node
             - -ring.instance-zone=a
           envFrom:
             - secretRef: {name: "duramen-bucket"}
@@ -1348,8 +1426,13 @@ spec:
             - {name: tmp, mountPath: /tmp}
             - {name: config, mountPath: /etc/duramen/config, readOnly: true}
             - {name: overrides, mountPath: /etc/duramen/overrides, readOnly: true}
+            - {name: auth, mountPath: /etc/duramen/auth, readOnly: true}
       volumes:
         - {name: overrides, configMap: {name: duramen-overrides}}
+        - name: auth
+          secret:
+            secretName: "duramen-tokens"
+            items: [{key: credentials.yaml, path: credentials.yaml}]
         - {name: tmp, emptyDir: {}}
         - name: config
           downwardAPI:
@@ -1419,7 +1502,34 @@ spec:
         seccompProfile:
           type: RuntimeDefault
       affinity:
+        podAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+          - podAffinityTerm:
+              labelSelector:
+                matchLabels:
+                  app.kubernetes.io/instance: duramen
+                  app.kubernetes.io/name: duramen
+                  duramen/ingester: "true"
+                  duramen/server: "true"
+                  duramen/zone: b
+              topologyKey: topology.kubernetes.io/zone
+            weight: 100
         podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+          - podAffinityTerm:
+              labelSelector:
+                matchExpressions:
+                - key: duramen/zone
+                  operator: NotIn
+                  values:
+                  - b
+                matchLabels:
+                  app.kubernetes.io/instance: duramen
+                  app.kubernetes.io/name: duramen
+                  duramen/ingester: "true"
+                  duramen/server: "true"
+              topologyKey: topology.kubernetes.io/zone
+            weight: 100
           requiredDuringSchedulingIgnoredDuringExecution:
           - labelSelector:
               matchExpressions:
@@ -1449,6 +1559,7 @@ spec:
             - -target=ingester
             - -config.file=/etc/duramen/config/duramen.yaml
             - -limits.overrides-file=/etc/duramen/overrides/overrides.yaml
+            - -auth.credentials-file=/etc/duramen/auth/credentials.yaml
             - -data-dir=/data
             - -server.http-listen-address=:9009
             - -server.grpc-listen-address=:9095
@@ -1458,6 +1569,7 @@ spec:
             - -memberlist.cluster-label=duramen.duramen
             - -ring.instance-id=$(POD_NAME)
             - -ring.instance-addr=$(POD_IP)
+            - -ring.failure-domain=node
             - -ring.instance-zone=b
           envFrom:
             - secretRef: {name: "duramen-bucket"}
@@ -1490,8 +1602,13 @@ spec:
             - {name: tmp, mountPath: /tmp}
             - {name: config, mountPath: /etc/duramen/config, readOnly: true}
             - {name: overrides, mountPath: /etc/duramen/overrides, readOnly: true}
+            - {name: auth, mountPath: /etc/duramen/auth, readOnly: true}
       volumes:
         - {name: overrides, configMap: {name: duramen-overrides}}
+        - name: auth
+          secret:
+            secretName: "duramen-tokens"
+            items: [{key: credentials.yaml, path: credentials.yaml}]
         - {name: tmp, emptyDir: {}}
         - name: config
           downwardAPI:
@@ -1561,7 +1678,34 @@ spec:
         seccompProfile:
           type: RuntimeDefault
       affinity:
+        podAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+          - podAffinityTerm:
+              labelSelector:
+                matchLabels:
+                  app.kubernetes.io/instance: duramen
+                  app.kubernetes.io/name: duramen
+                  duramen/ingester: "true"
+                  duramen/server: "true"
+                  duramen/zone: c
+              topologyKey: topology.kubernetes.io/zone
+            weight: 100
         podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+          - podAffinityTerm:
+              labelSelector:
+                matchExpressions:
+                - key: duramen/zone
+                  operator: NotIn
+                  values:
+                  - c
+                matchLabels:
+                  app.kubernetes.io/instance: duramen
+                  app.kubernetes.io/name: duramen
+                  duramen/ingester: "true"
+                  duramen/server: "true"
+              topologyKey: topology.kubernetes.io/zone
+            weight: 100
           requiredDuringSchedulingIgnoredDuringExecution:
           - labelSelector:
               matchExpressions:
@@ -1591,6 +1735,7 @@ spec:
             - -target=ingester
             - -config.file=/etc/duramen/config/duramen.yaml
             - -limits.overrides-file=/etc/duramen/overrides/overrides.yaml
+            - -auth.credentials-file=/etc/duramen/auth/credentials.yaml
             - -data-dir=/data
             - -server.http-listen-address=:9009
             - -server.grpc-listen-address=:9095
@@ -1600,6 +1745,7 @@ spec:
             - -memberlist.cluster-label=duramen.duramen
             - -ring.instance-id=$(POD_NAME)
             - -ring.instance-addr=$(POD_IP)
+            - -ring.failure-domain=node
             - -ring.instance-zone=c
           envFrom:
             - secretRef: {name: "duramen-bucket"}
@@ -1632,8 +1778,13 @@ spec:
             - {name: tmp, mountPath: /tmp}
             - {name: config, mountPath: /etc/duramen/config, readOnly: true}
             - {name: overrides, mountPath: /etc/duramen/overrides, readOnly: true}
+            - {name: auth, mountPath: /etc/duramen/auth, readOnly: true}
       volumes:
         - {name: overrides, configMap: {name: duramen-overrides}}
+        - name: auth
+          secret:
+            secretName: "duramen-tokens"
+            items: [{key: credentials.yaml, path: credentials.yaml}]
         - {name: tmp, emptyDir: {}}
         - name: config
           downwardAPI:

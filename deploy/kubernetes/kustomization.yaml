@@ -14,4 +14,4 @@ commonAnnotations:
       s3:
         endpoint: s3.eu-central-1.amazonaws.com
         bucket_name: metrics
-        iam: true
+        # For workload identity or the role of the node, add "iam: true".

@@ -299,17 +299,6 @@ groups:
             JWTs with a new key get status 503, withdrawn keys are still accepted, and logins may fail. Check /healthz
             for the issuer and the error.
 
-      - alert: DuramenInstanceWithoutCredentials
-        expr: duramen_auth_credentials_hash == 0 and on (cluster, namespace, job) duramen_auth_credentials_hash != 0
-        for: 15m
-        labels: {severity: critical}
-        annotations:
-          runbook_url: >-
-            https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#durameninstancewithoutcredentials
-          summary: Duramen on {{ $labels.instance }} requires no token, but other instances do.
-          description: >-
-            Any client that reaches this instance can access all tenants. Set auth.credentials_file on it.
-
       - alert: DuramenExpiredTokenInUse
         expr: rate(duramen_auth_rejected_requests_total{reason="expired_token"}[2m]) > 0
         for: 5m
@@ -446,8 +435,7 @@ groups:
             https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenusagenotrecorded
           summary: The ruler on {{ $labels.instance }} cannot record the usage of the tenants.
           description: >-
-            The usage series have a gap, so bills may be too low. The usual cause is an unreachable cluster member.
-            Check the log for the error.
+            The usage series have a gap, so bills may be too low. Check the log for the error.
 
       - alert: DuramenBucketIdentityMismatch
         expr: duramen_bucket_identity_mismatch == 1

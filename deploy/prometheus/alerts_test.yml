@@ -6,23 +6,6 @@ rule_files: [alerts.yml, usage-alerts.yml]
 evaluation_interval: 1m
 
 tests:
-  - name: an instance without credentials fires an alert only next to instances with credentials
-    interval: 1m
-    input_series:
-      - {series: 'duramen_auth_credentials_hash{job="duramen", instance="a:9009"}', values: 7x20}
-      - {series: 'duramen_auth_credentials_hash{job="duramen", instance="b:9009"}', values: 0x20}
-      - {series: 'duramen_auth_credentials_hash{job="test", instance="c:9009"}', values: 0x20}
-    alert_rule_test:
-      - eval_time: 16m
-        alertname: DuramenInstanceWithoutCredentials
-        exp_alerts:
-          - exp_labels: {severity: critical, job: duramen, instance: "b:9009"}
-            exp_annotations:
-              runbook_url: >-
-                https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#durameninstancewithoutcredentials
-              summary: Duramen on b:9009 requires no token, but other instances do.
-              description: Any client that reaches this instance can access all tenants. Set auth.credentials_file on it.
-
   - name: DuramenCertificateExpiring fires only after its fault has lasted
     interval: 1m
     input_series:
@@ -1080,7 +1063,6 @@ tests:
     interval: 1m
     input_series:
       - {series: 'duramen_health_check_status{check="zones", instance="a"}', values: 0x30}
-      - {series: 'duramen_auth_credentials_hash{instance="a"}', values: 0x30}
       - {series: 'duramen_http_rejected_requests_total{instance="a", reason="memory"}', values: 7x30}
       - {series: 'duramen_http_evicted_connections_total{instance="a"}', values: 7x30}
       - {series: 'duramen_ingester_tenants{instance="a"}', values: 89x30}
@@ -1091,7 +1073,6 @@ tests:
       - {series: 'duramen_pushgateway_repetition_failures_total{instance="a"}', values: 7x30}
     alert_rule_test:
       - {eval_time: 30m, alertname: DuramenZoneDown}
-      - {eval_time: 30m, alertname: DuramenInstanceWithoutCredentials}
       - {eval_time: 30m, alertname: DuramenRequestsRejected}
       - {eval_time: 30m, alertname: DuramenConnectionsEvicted}
       - {eval_time: 30m, alertname: DuramenTenantLimitNear}

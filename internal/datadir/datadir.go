@@ -53,6 +53,9 @@ func Open(path string, log *slog.Logger) (*Dir, error) {
 	return d, nil
 }
 
+// WasUsed reports whether a process has opened the data directory before.
+func WasUsed(path string) bool { return fsutil.Exists(filepath.Join(path, instanceName)) }
+
 func lockDir(path string) (*os.File, error) {
 	name := filepath.Join(path, lockName)
 	f, err := os.OpenFile(name, os.O_RDWR|os.O_CREATE, 0o644)

@@ -19,9 +19,14 @@ import (
 // WriteFile atomically and durably creates or replaces a file. After a power failure, the file has
 // either its complete old content or its complete new content. Calls for the same file must not
 // overlap, because they share the temporary file .<name>.tmp.
-func WriteFile(name string, data []byte) error {
+func WriteFile(name string, data []byte) error { return writeFile(name, data, 0o666) }
+
+// WriteSecret is like WriteFile, but only the owner can read the file.
+func WriteSecret(name string, data []byte) error { return writeFile(name, data, 0o600) }
+
+func writeFile(name string, data []byte, mode os.FileMode) error {
 	temp := filepath.Join(filepath.Dir(name), "."+filepath.Base(name)+".tmp")
-	f, err := os.Create(temp)
+	f, err := os.OpenFile(temp, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, mode)
 	if err != nil {
 		return err
 	}

@@ -67,6 +67,21 @@ func Scheme(path string) (string, error) {
 	return "https", err
 }
 
+// AuthenticatesClients reports whether a web configuration file requires a password or a verified
+// certificate from every client. An empty path is valid.
+func AuthenticatesClients(path string) (bool, error) {
+	if path == "" {
+		return false, nil
+	}
+	file, err := readWebConfig(path)
+	if err != nil {
+		return false, fmt.Errorf("server.web_config_file %s: %w", path, err)
+	}
+	// Without its own CA, the server would accept a certificate from any public CA.
+	hasCA := file.TLS.ClientCAs != "" || file.TLS.ClientCAsText != ""
+	return len(file.Users) > 0 || file.TLS.ClientAuth == "RequireAndVerifyClientCert" && hasCA, nil
+}
+
 func rejectUsers(path string) error {
 	file, err := readWebConfig(path)
 	if err != nil {

@@ -33,7 +33,7 @@ func Set(f *flag.FlagSet, name, value, source string) error {
 		section := name[:max(0, strings.LastIndexByte(name, '.'))]
 		return fmt.Errorf("%s: unknown setting%s", source, DidYouMean(source, keysOf(f, section)))
 	}
-	if err := known.Value.Set(value); err != nil {
+	if err := f.Set(name, value); err != nil {
 		return fmt.Errorf("%s is %q; must be %s", source, value, Expected(known))
 	}
 	return nil

@@ -45,9 +45,9 @@ const (
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.Var(settings.NewList(&c.Join), "memberlist.join",
 		"Comma-separated addresses (host or host:port) of the cluster members to join. A single node needs no list.")
-	f.StringVar(&c.BindAddress, "memberlist.bind-address", ":"+defaultPort,
-		"TCP and UDP address to listen on for gossip, as IP:port, or :port for all interfaces. A single node does "+
-			"not gossip.")
+	f.StringVar(&c.BindAddress, "memberlist.bind-address", "127.0.0.1:"+defaultPort,
+		"TCP and UDP address to listen on for gossip, as IP:port, or :port for all interfaces. If memberlist.join or "+
+			"another cluster address is not loopback, the default is :"+defaultPort+". A single node does not gossip.")
 	f.StringVar(&c.AdvertiseAddress, "memberlist.advertise-address", "",
 		"Gossip address advertised to other members, as IP, hostname or IP:port. Defaults to the bind address, or to "+
 			"the first private IP when binding to all interfaces.")
@@ -58,7 +58,8 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 		"Comma-separated cluster keys that encrypt and authenticate gossip and gRPC, each 16, 24 or 32 random bytes "+
 			"in base64. A process uses the first key, and accepts all keys. To rotate, append the new key on all "+
 			"members, then move it to the front on all members, then remove the old key. For gRPC, server.grpc_tls "+
-			"and grpc_client.tls take precedence. If empty, any host that can reach the gossip port can join.")
+			"and grpc_client.tls take precedence. Required unless both ports are on loopback, or auth.external "+
+			"is set.")
 	duration.Var(f, &c.HeartbeatInterval, "memberlist.heartbeat-interval", 5*time.Second,
 		"Interval between the heartbeats of a ring member. In rings of more than 50 members, the interval is raised "+
 			"to at least 100ms per member.")

@@ -21,6 +21,8 @@ type Config struct {
 	InstanceZone string `yaml:"instance_zone"`
 	InstanceAddr string `yaml:"instance_addr"`
 	MarkerDir    string `yaml:"marker_dir"`
+	// FailureDomain is what the placement of the zones keeps apart.
+	FailureDomain ring.FailureDomain `yaml:"failure_domain"`
 
 	ring.Config `yaml:",inline"`
 }
@@ -34,6 +36,9 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.StringVar(&c.InstanceZone, "ring.instance-zone", "",
 		"Zone of this instance, such as an availability zone or a rack. Each replica of a series goes to a different "+
 			"zone, so there must be at least as many zones as replicas. Set it on all ingesters or on none.")
+	f.StringVar((*string)(&c.FailureDomain), "ring.failure-domain", string(ring.ZoneDomain),
+		`What the zones in ring.instance_zone are: "zone" for separate sites, such as availability zones, or "node" `+
+			`if the zones are only known to use different machines. The cluster status promises no more than that.`)
 	f.StringVar(&c.InstanceAddr, "ring.instance-addr", "",
 		"Address (host or host:port) at which other members reach the gRPC server of this instance. Defaults to the "+
 			"host of server.grpc_listen_address. If the server listens on all interfaces, the host advertised for "+
@@ -55,6 +60,9 @@ func (c *Config) Validate() error {
 			errs = append(errs, fmt.Errorf(
 				"%s is %q; must have at most 200 characters and no spaces, quotes or slashes", name.field, name.value))
 		}
+	}
+	if c.FailureDomain != ring.ZoneDomain && c.FailureDomain != ring.NodeDomain {
+		errs = append(errs, fmt.Errorf(`failure_domain is %q; must be "zone" or "node"`, c.FailureDomain))
 	}
 	if c.InstanceAddr != "" {
 		if err := validateInstanceAddr(c.InstanceAddr); err != nil {

@@ -25,6 +25,9 @@ type Config struct {
 	TenantLabel  string        `yaml:"alertmanager_tenant_label"`
 	ExternalURL  string        `yaml:"external_url"`
 	GeneratorURL string        `yaml:"generator_url"`
+
+	// UnlabeledTenant is a tenant whose alerts do not get TenantLabel, or "". It is not a setting.
+	UnlabeledTenant string `yaml:"-"`
 }
 
 // RegisterFlags registers the notifier's flags with f and sets their defaults. The flag names have
@@ -42,10 +45,9 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	duration.Var(f, &c.Timeout, "ruler.notification-timeout", 10*time.Second,
 		"Timeout for a request to an Alertmanager. After a timeout, the alerts are sent again.")
 	f.StringVar(&c.TenantLabel, "ruler.alertmanager-tenant-label", "",
-		"Name of a label, such as tenant, that is set to the tenant ID on every alert sent to Alertmanagers. Set it "+
-			"if several tenants share an Alertmanager. Without the label, Alertmanager merges identical alerts of "+
-			"different tenants and cannot route by tenant. If empty, the label is tenant if "+
-			"auth.credentials_file is set. Otherwise, no label is added.")
+		"Name of the label that is set to the tenant ID on every alert, so that a shared Alertmanager keeps the "+
+			"alerts of tenants apart. If empty, the label is tenant, and without tokens the alerts of the default "+
+			"tenant keep their labels, as in Prometheus.")
 	f.StringVar(&c.ExternalURL, "ruler.external-url", "",
 		"External URL of the web UI, such as https://metrics.example.net. It is used for links in notifications, and "+
 			"is available to rule templates as $externalURL. If empty, the host name and the port of the HTTP "+

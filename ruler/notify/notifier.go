@@ -265,7 +265,7 @@ func (n *Notifier) OutgoingLabels(tenantID string, lset labels.Labels) (_ labels
 // WithTenantLabel applies ruler.alertmanager_tenant_label.
 func (n *Notifier) WithTenantLabel(tenantID string, lset labels.Labels) labels.Labels {
 	b := labels.NewBuilder(lset)
-	if n.cfg.TenantLabel != "" {
+	if n.cfg.TenantLabel != "" && tenantID != n.cfg.UnlabeledTenant {
 		// Alerts that differ only in their own value of the label must stay distinct.
 		if own := b.Get(n.cfg.TenantLabel); own != "" && own != tenantID {
 			b.Set(model.ExportedLabelPrefix+n.cfg.TenantLabel, own)

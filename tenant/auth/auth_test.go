@@ -180,7 +180,7 @@ func TestTenantSelectionWithoutCredentials(t *testing.T) {
 		"repeated":          {"fake", []string{"a", "b"}, 400, "set more than once"},
 		"system tenant":     {"fake", []string{tenant.System}, 403, "reserved"},
 	} {
-		opts := Options{DefaultTenant: tc.defaultTenant, AdminAPI: func(*http.Request) bool { return true }}
+		opts := Options{DefaultTenant: tc.defaultTenant, AdminAPI: true}
 		g := &testGuard{Guard: NewGuard(Config{}, opts, slog.New(slog.DiscardHandler), nil)}
 		w := g.serve(Policy{Needs: Write}, bearer("POST", "/", "ignored", tc.headers...))
 		require.Equal(t, tc.status, w.Code, name)

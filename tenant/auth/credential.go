@@ -36,6 +36,8 @@ type Credential struct {
 
 	only     []*labels.Matcher // the matchers of Only
 	position int               // in the credentials file
+	// defaultTenant is the tenant of requests that select none, or "".
+	defaultTenant string
 	// tenantFrom is the claim that holds the tenant ID, or "". A request gets a copy that has only this tenant.
 	tenantFrom string
 }

@@ -42,6 +42,8 @@ type credentialEntry struct {
 	May     []string      `yaml:"may"`
 	Secrets []secretEntry `yaml:"secrets"`
 	Expect  Expectation   `yaml:"expect"`
+
+	DefaultTenant string `yaml:"default_tenant"`
 	// Only is a node, so that a key without a value differs from a missing key. An unset variable in a
 	// template must not grant access to all series.
 	Only yaml.Node `yaml:"only"`
@@ -176,6 +178,15 @@ func (e credentialEntry) credential() (*Credential, error) {
 
 	if c.Expect = e.Expect; c.Expect != "" && c.Expect != Continuous && c.Expect != Intermittent {
 		return nil, fmt.Errorf("expect is %.20q; must be %s or %s", c.Expect, Continuous, Intermittent)
+	}
+
+	if c.defaultTenant = e.DefaultTenant; c.defaultTenant != "" {
+		if tenant.ValidateID(c.defaultTenant) != nil || !c.Covers(c.defaultTenant) {
+			return nil, fmt.Errorf("default_tenant is %.150q; must be a tenant ID that tenants covers", c.defaultTenant)
+		}
+		if len(e.Identities) > 0 { // A subject can have several credentials, whose defaults could differ.
+			return nil, errors.New("default_tenant cannot be combined with identities")
+		}
 	}
 
 	if !e.TenantFrom.IsZero() {

@@ -7,14 +7,13 @@
 // A JWT or a client certificate identifies a Principal instead, who can match several credentials.
 //
 // Without a credentials file, every client may read and write every tenant. The remaining
-// permissions then depend on the setting server.enable_admin_api.
+// permissions need the operator token of the process, or the setting server.enable_admin_api.
 package auth
 
 import (
 	"context"
 	"flag"
 	"log/slog"
-	"net/http"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
@@ -32,6 +31,7 @@ import (
 // Config is the auth section of the configuration.
 type Config struct {
 	CredentialsFile string `yaml:"credentials_file"`
+	External        bool   `yaml:"external"`
 }
 
 // RegisterFlags registers the flags and sets c to the defaults.
@@ -39,7 +39,12 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.StringVar(&c.CredentialsFile, "auth.credentials-file", "",
 		"Path of a YAML file that lists the tokens of clients, with their tenants and permissions. If set, requests "+
 			"need a token. The file is reloaded at runtime. An invalid file is rejected as a whole, and the previous "+
-			"credentials stay in effect. If empty, any client can read and write any tenant.")
+			"credentials stay in effect. If empty, a server on a loopback address needs no token, and a new "+
+			"installation on another address generates its tokens.")
+	f.BoolVar(&c.External, "auth.external", false,
+		"Declare that a proxy or the network authenticates all clients and cluster members. Duramen then listens on "+
+			"any address without tokens, and a cluster needs no key. Without a credentials file, any client that "+
+			"reaches the server can read and write any tenant.")
 }
 
 // Validate returns nil. The file is validated when it is loaded.
@@ -62,14 +67,15 @@ type Options struct {
 	// OnRejectedWrite is called for each rejected request to a route that needs Write. It may be nil.
 	OnRejectedWrite func(RejectedWrite)
 
+	// Operator describes the operator token of this process.
+	Operator Operator
+
 	// The remaining fields apply only without a credentials file.
 
 	// DefaultTenant is the tenant of requests without a tenant header, or "" if the header is required.
 	DefaultTenant string
-	// AdminAPI reports whether the admin API is enabled for a request.
-	AdminAPI func(*http.Request) bool
-	// AdminAPISetting is the value of server.enable_admin_api, for error messages.
-	AdminAPISetting string
+	// AdminAPI grants all permissions to all clients.
+	AdminAPI bool
 }
 
 // Guard authenticates and authorizes HTTP requests. It is safe for concurrent use.
@@ -88,8 +94,8 @@ type Guard struct {
 	issuers   *oidc.Manager
 	directory atomic.Pointer[directory]
 
-	// The credentials of all clients if there is no credentials file.
-	anonymous, anonymousOperator *Credential
+	anonymous *Credential // of all clients, if there is no credentials file
+	operator  *localOperator
 
 	rejected *prometheus.CounterVec
 	logLimit map[string]*rate.Limiter // by reason, so that a flood of one reason does not hide the others
@@ -100,14 +106,17 @@ func NewGuard(cfg Config, opts Options, log *slog.Logger, reg prometheus.Registe
 	f := promauto.With(reg)
 	g := &Guard{
 		cfg: cfg, opts: opts, log: log, rollout: rolloutCredentials(opts.ClusterKeys),
-		anonymous:         &Credential{Tenants: []string{"*"}, May: Write | Read | Rules | Silence | Monitor},
-		anonymousOperator: &Credential{Tenants: []string{"*"}, May: ^Permission(0)},
-		logLimit:          map[string]*rate.Limiter{},
+		anonymous: &Credential{Tenants: []string{"*"}, May: Write | Read | Rules | Silence | Monitor},
+		operator:  newLocalOperator(opts.Operator),
+		logLimit:  map[string]*rate.Limiter{},
 		rejected: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_auth_rejected_requests_total",
 			Help: "Total number of HTTP requests that were rejected because of their token, their permissions or " +
 				"their tenant.",
 		}, []string{"reason"}),
+	}
+	if opts.AdminAPI {
+		g.anonymous.May = ^Permission(0)
 	}
 	for _, reason := range reasons {
 		g.rejected.WithLabelValues(reason)

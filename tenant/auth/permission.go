@@ -26,7 +26,7 @@ const (
 	Operate
 	// ListTenants allows viewing lists that cover all tenants. In the credentials file, it is a part
 	// of "monitor". Without credentials, every client has Monitor, but ListTenants requires the
-	// admin API.
+	// operator token or the admin API.
 	ListTenants
 )
 

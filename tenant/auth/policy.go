@@ -50,6 +50,11 @@ func (g *Guard) Enforce(p Policy) func(next http.Handler) http.Handler {
 				return
 			}
 
+			// A write that needs no token is served at once, so that its body is not sent twice.
+			if (g.cfg.Enabled() || p.Needs != Write) && g.operator.challenge(w, r) {
+				return
+			}
+
 			var ctx context.Context
 			c, err := g.authenticate(r, p)
 			if err == nil {
@@ -173,8 +178,8 @@ func (g *Guard) require(c client, needs Permission) error {
 			"credential %q lacks the permission %q; it has: %s", c.Name, needs, c.May)
 	default:
 		return reject(reasonPermission, errkind.Forbidden,
-			"this request requires the admin API (server.enable_admin_api is %s); true enables it for all requests, "+
-				"auto only for direct requests to a loopback listener", g.opts.AdminAPISetting)
+			"this request needs the permission %q; send the token in the file %s of the data directory, as duramenctl "+
+				"does on the server's machine, or set server.enable_admin_api to true", needs, OperatorTokenFile)
 	}
 }
 
@@ -197,6 +202,8 @@ func (g *Guard) DefaultTenant(c *Credential) string {
 	switch {
 	case !g.cfg.Enabled():
 		return g.opts.DefaultTenant
+	case c.defaultTenant != "":
+		return c.defaultTenant
 	case len(c.Tenants) == 1 && !strings.HasSuffix(c.Tenants[0], "*"):
 		return c.Tenants[0]
 	default:

@@ -14,7 +14,7 @@ func TestRolloutTokenGrantsOnlyOperate(t *testing.T) {
 	first, second := []byte("0123456789abcdef"), []byte("fedcba9876543210")
 	for _, file := range []string{"", "credentials.yaml"} {
 		g := NewGuard(Config{CredentialsFile: file}, Options{
-			ClusterKeys: [][]byte{first, second, first}, AdminAPI: func(*http.Request) bool { return false },
+			ClusterKeys: [][]byte{first, second, first},
 		}, slog.New(slog.DiscardHandler), nil)
 		send := func(needs Permission, token string) (int, string) {
 			r, w := httptest.NewRequest(http.MethodPost, "/", nil), httptest.NewRecorder()

@@ -5,7 +5,9 @@ import (
 	"crypto/sha256"
 	"encoding/base32"
 	"encoding/hex"
+	"fmt"
 	"net/http"
+	"os"
 	"strings"
 
 	"github.com/grafana/regexp"
@@ -26,6 +28,27 @@ func NewToken() string {
 	var random [32]byte
 	rand.Read(random[:])
 	return TokenPrefix + strings.ToLower(base32.StdEncoding.WithPadding(base32.NoPadding).EncodeToString(random[:]))
+}
+
+// ReadToken returns the token in a file. It fails unless the file is a regular file with one token
+// of NewToken.
+func ReadToken(path string) (string, error) {
+	const maxBytes = 100
+	info, err := os.Stat(path)
+	if err != nil {
+		return "", err
+	}
+	var data []byte
+	if info.Mode().IsRegular() && info.Size() <= maxBytes {
+		if data, err = os.ReadFile(path); err != nil {
+			return "", err
+		}
+	}
+	token := strings.TrimSpace(string(data))
+	if token == "" || tokenPattern.FindString(token) != token {
+		return "", fmt.Errorf("%s contains no token", path)
+	}
+	return token, nil
 }
 
 // HashToken returns the hash of a token.

@@ -40,6 +40,7 @@ func TestKubernetes(t *testing.T) {
 
 	cluster, roles, plain := newRelease(t, "cluster"), newRelease(t, "roles"), newRelease(t, "duramen")
 	cluster.useShape(t, "cluster")
+	cluster.omitTokens()
 	roles.useShape(t, "roles")
 	roles.requireTokens(t)
 	require.True(t, inParallel(t, "install", map[string]func(*testing.T){
@@ -61,6 +62,9 @@ func TestKubernetes(t *testing.T) {
 		},
 		"cluster": func(t *testing.T) {
 			cluster.testUpgrade(t, plannedOutage)
+			cluster.step(t, "reject new tokens", 0, func(t *testing.T) {
+				cluster.requireRejected(t, "auth.exposeWithoutTokens", "auth.exposeWithoutTokens=false")
+			})
 			cluster.testScaling(t, "server")
 			cluster.testKeyRotation(t)
 			cluster.testBackup(t, plannedOutage,
@@ -71,7 +75,7 @@ func TestKubernetes(t *testing.T) {
 			roles.testScaling(t, "ingester")
 			roles.testFailedUpgrade(t)
 			roles.step(t, "reject the removal of tokens", 0, func(t *testing.T) {
-				roles.requireRejected(t, "would disable authentication", "auth.existingSecret=",
+				roles.requireRejected(t, "does not use the generated tokens", "auth.existingSecret=",
 					"ingress.enabled=false", "httpRoute.enabled=false")
 			})
 		},
@@ -106,8 +110,10 @@ func (r *release) step(t *testing.T, name string, allowedOutage time.Duration, o
 func (r *release) testFirstGraph(t *testing.T) {
 	start := time.Now()
 	run(t, r.helm("install", "duramen", file("chart"))...)
+	r.useGeneratedToken(t)
 	poll.Until(t, func() error {
-		out, err := try(t, "duramenctl", "query", "-url="+r.url("read"), "-tenant=duramen", "go_goroutines")
+		out, err := try(t, "env", "DURAMENCTL_TOKEN="+r.token,
+			"duramenctl", "query", "-url="+r.url("read"), "-tenant=duramen", "go_goroutines")
 		if err == nil && !strings.Contains(out, "go_goroutines{") {
 			err = fmt.Errorf("no data: %s", out)
 		}
@@ -117,6 +123,11 @@ func (r *release) testFirstGraph(t *testing.T) {
 	require.Less(t, time.Since(start), 3*time.Minute)
 	run(t, r.helm("test", "duramen", "--logs")...)
 	r.checkProtocols(t)
+
+	out, err := try(t, "duramenctl", "query", "-url="+r.url("read"), "up")
+	require.Error(t, err, out)
+	require.Contains(t, out, "missing token")
+	r.kubectl(t, "exec", "duramen-0", "--", "duramenctl", "flush") // It finds the operator token.
 }
 
 // testInstall sends its requests without retries, because Helm must return only when the cluster works.
@@ -153,7 +164,7 @@ func (r *release) testUpgrade(t *testing.T, outage time.Duration) {
 	limits := func(t *testing.T) string {
 		var body string
 		poll.Until(t, func() (err error) {
-			body, err = request(t.Context(), "GET", r.url("read")+"/api/v1/user_limits", "")
+			body, err = r.request(t.Context(), "GET", r.url("read")+"/api/v1/user_limits", "")
 			return err
 		}, outage, pollInterval)
 		return body
@@ -310,11 +321,12 @@ func rollout(t *testing.T, args ...string) {
 	run(t, append(append([]string{"duramenctl", "rollout"}, args...), "-kubernetes.url="+url)...)
 }
 
-// testInstallManifests creates the Secrets last, so the pods must wait for them.
+// testInstallManifests creates the Secret of the bucket last, so the pods must wait for it.
 func (r *release) testInstallManifests(t *testing.T) {
+	rollout(t, "prepare", "-tokens-secret=duramen-tokens")
+	r.useGeneratedToken(t)
 	r.applyManifests(t, "next")
 	r.createBucketSecret(t)
-	rollout(t, "prepare")
 	rollout(t, "restart")
 }
 
@@ -374,7 +386,7 @@ func testNodes(t *testing.T, releases ...*release) {
 	step("lose a volume, then try to drain", plannedOutage, func(t *testing.T) {
 		for _, r := range releases {
 			// The other zones would otherwise upload their samples, and allow the drain, within seconds.
-			_, err := request(t.Context(), "POST", r.url("write")+"/api/v1/import/prometheus",
+			_, err := r.request(t.Context(), "POST", r.url("write")+"/api/v1/import/prometheus",
 				fmt.Sprintf("future 1 %d\n", time.Now().Add(9*time.Minute).UnixMilli()))
 			require.NoError(t, err)
 
@@ -383,7 +395,7 @@ func testNodes(t *testing.T, releases ...*release) {
 			r.kubectl(t, "delete", "pods", "--selector="+zone)
 			poll.Until(t, func() error {
 				ip := strings.Join(r.get(t, "pods", "{.status.podIP}", zone), "")
-				_, err := request(t.Context(), "GET", "http://"+ip+":9009/ready", "")
+				_, err := r.request(t.Context(), "GET", "http://"+ip+":9009/ready", "")
 				return err
 			}, 3*time.Minute, pollInterval)
 			r.waitSpareZones(t, 0)

@@ -23,21 +23,21 @@ import (
 
 // request sends a request of the tenant "test" on a new connection, so that it can reach any pod of a
 // Service. It returns an error unless the status is 2xx.
-func request(ctx context.Context, method, url, body string) (string, error) {
+func (r *release) request(ctx context.Context, method, url, body string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()
-	r, err := http.NewRequestWithContext(ctx, method, url, strings.NewReader(body))
+	req, err := http.NewRequestWithContext(ctx, method, url, strings.NewReader(body))
 	if err != nil {
 		return "", err
 	}
-	r.Header.Set("X-Scope-OrgID", "test")
-	r.Header.Set("Authorization", "Bearer "+token)
+	req.Header.Set("X-Scope-OrgID", "test")
+	req.Header.Set("Authorization", "Bearer "+r.token)
 	if strings.HasPrefix(body, "{") {
-		r.Header.Set("Content-Type", "application/json")
+		req.Header.Set("Content-Type", "application/json")
 	}
 	dialer := &net.Dialer{Timeout: 2 * time.Second}
 	transport := &http.Transport{DisableKeepAlives: true, DialContext: dialer.DialContext}
-	response, err := transport.RoundTrip(r)
+	response, err := transport.RoundTrip(req)
 	if err != nil {
 		return "", err
 	}
@@ -85,7 +85,7 @@ type probeStats struct {
 // startLoad starts the load, which runs until verify is called or the test ends.
 func (r *release) startLoad(t *testing.T) {
 	dir := t.TempDir()
-	require.NoError(t, os.WriteFile(filepath.Join(dir, "token"), []byte(token), 0o600))
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "token"), []byte(r.token), 0o600))
 	ctx, cancel := context.WithCancel(t.Context())
 	l := &load{
 		release: r, cancel: cancel, done: make(chan struct{}),
@@ -121,7 +121,7 @@ func (l *load) probe(ctx context.Context) {
 func (l *load) send(ctx context.Context, method, url, body string) (response string) {
 	var firstFailure time.Time
 	_ = retry(ctx, time.Hour, func() (err error) { // The statistics contain the error.
-		response, err = request(ctx, method, url, body)
+		response, err = l.release.request(ctx, method, url, body)
 		l.mtx.Lock()
 		defer l.mtx.Unlock()
 		l.stats.requests++

@@ -16,6 +16,8 @@ func TestPlatform(t *testing.T) {
 	run(t, "kubectl", "delete", "namespace", "cluster", "roles", "--ignore-not-found", "--wait=false")
 	cluster, single, sub := newRelease(t, "argo-cluster"), newRelease(t, "argo-single"), newRelease(t, "subchart")
 	cluster.useShape(t, "cluster")
+	cluster.omitTokens()
+	single.omitTokens()
 	inParallel(t, "with", map[string]func(*testing.T){
 		"Argo CD and a cluster":     cluster.testArgoCDRepair,
 		"Argo CD and a single node": single.testArgoCDRepair,
@@ -46,7 +48,7 @@ two: &shared
   serviceAccount: {create: false, name: existing}
   topologySpreadConstraints: [{topologyKey: kubernetes.io/hostname, maxSkew: 1, whenUnsatisfiable: DoNotSchedule}]
   service: {port: 80}
-one: {<<: *shared, fullnameOverride: duramen, service: {}}`,
+one: {<<: *shared, fullnameOverride: duramen, service: {}, auth: {exposeWithoutTokens: true}}`,
 	} {
 		require.NoError(t, os.WriteFile(filepath.Join(parent, name), []byte(content), 0o600))
 	}

@@ -25,13 +25,13 @@ func (r *release) checkProtocols(t *testing.T) {
 		r.url("write") + "/api/v1/import/prometheus": "via_text 1\n",
 		r.url("ruler") + "/metrics/job/test":         "via_pushgateway 1\n",
 	} {
-		_, err := request(t.Context(), "POST", url, body)
+		_, err := r.request(t.Context(), "POST", url, body)
 		require.NoError(t, err)
 	}
 
 	exporter, err := otlpmetricgrpc.New(t.Context(),
 		otlpmetricgrpc.WithEndpointURL(strings.Replace(r.url("write"), ":9009", ":4317", 1)),
-		otlpmetricgrpc.WithHeaders(map[string]string{"X-Scope-OrgID": "test", "Authorization": "Bearer " + token}))
+		otlpmetricgrpc.WithHeaders(map[string]string{"X-Scope-OrgID": "test", "Authorization": "Bearer " + r.token}))
 	require.NoError(t, err)
 	require.NoError(t, exporter.Export(t.Context(), &metricdata.ResourceMetrics{
 		Resource: resource.Empty(),
@@ -42,7 +42,7 @@ func (r *release) checkProtocols(t *testing.T) {
 	}))
 	require.NoError(t, exporter.Shutdown(t.Context()))
 
-	names, err := request(t.Context(), "GET", r.url("read")+"/prometheus/api/v1/label/__name__/values", "")
+	names, err := r.request(t.Context(), "GET", r.url("read")+"/prometheus/api/v1/label/__name__/values", "")
 	require.NoError(t, err)
 	for _, protocol := range []string{"otlp_http", "otlp_grpc", "influx1", "influx2", "text", "pushgateway"} {
 		require.Contains(t, names, `"via_`+protocol+`"`)

@@ -17,7 +17,7 @@ import (
 	"github.com/duramendb/duramen/test/poll"
 )
 
-// token is accepted for all requests by the releases that require a token.
+// token is accepted for all requests by the releases with the test's own credentials.
 const token = "test-token"
 
 // bucketSettings returns the bucket section of the configuration for the cluster's MinIO server.
@@ -30,6 +30,7 @@ func bucketSettings(prefix string) string {
 type release struct {
 	namespace string
 	values    []string // flags of every "helm upgrade"
+	token     string   // sent with all requests
 	load      *load
 }
 
@@ -65,8 +66,17 @@ func file(name string) string { return filepath.Join(os.Getenv("KUBERNETES_DIR")
 func newRelease(t *testing.T, namespace string) *release {
 	run(t, "kubectl", "create", "namespace", namespace)
 	run(t, "kubectl", "label", "namespace", namespace, "pod-security.kubernetes.io/enforce=restricted")
-	return &release{namespace: namespace}
+	return &release{namespace: namespace, token: token}
 }
+
+// useGeneratedToken reads the token that the hook has generated, with the command that the chart prints.
+func (r *release) useGeneratedToken(t *testing.T) {
+	r.token = r.kubectl(t, "get", "secret", "duramen-tokens",
+		`--output=go-template={{index .data "admin-token" | base64decode}}`)
+}
+
+// omitTokens declares that the network authenticates the clients.
+func (r *release) omitTokens() { r.values = append(r.values, "--set=auth.exposeWithoutTokens=true") }
 
 // useShape sets the values of a shape with three zones and a bucket.
 func (r *release) useShape(t *testing.T, shape string) {
@@ -172,7 +182,7 @@ func (r *release) health(t *testing.T) (spareZones, ingesters int) {
 		Members    []struct{ Roles []string }
 	}
 	poll.Until(t, func() error {
-		body, err := request(t.Context(), "GET", r.url("read")+"/api/v1/cluster", "")
+		body, err := r.request(t.Context(), "GET", r.url("read")+"/api/v1/cluster", "")
 		if err != nil {
 			return err
 		}

@@ -53,6 +53,7 @@ func (m *member) running() *process {
 func (m *member) flags() []string {
 	flags := []string{
 		"-target=" + m.target, "-data-dir=" + m.dir, "-server.enable-admin-api=true",
+		"-server.http-listen-address=:9009", "-auth.external=true",
 		"-bucket.filesystem.directory=unused", "-limits.overrides-file=" + m.cluster.overrides,
 	}
 	if !m.standalone {

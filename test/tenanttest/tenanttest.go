@@ -12,7 +12,7 @@ import (
 // Middleware adds the tenant in the X-Scope-OrgID header to the request context. Requests without the
 // header belong to defaultID, or get status 401 if defaultID is empty.
 func Middleware(defaultID string, next http.Handler) http.Handler {
-	opts := auth.Options{DefaultTenant: defaultID, AdminAPI: func(*http.Request) bool { return false }}
+	opts := auth.Options{DefaultTenant: defaultID}
 	guard := auth.NewGuard(auth.Config{}, opts, slog.New(slog.DiscardHandler), nil)
 	return guard.Enforce(auth.Policy{Needs: auth.Write})(next)
 }

@@ -3,7 +3,7 @@ import { useEffect, useState } from "preact/hooks";
 import { fetchJSON, RequestError } from "./api";
 import { useRequest } from "./request";
 import { escapeInvisible } from "./format";
-import { logOut, storedToken } from "./token";
+import { loginEvent, logOut, storedToken } from "./token";
 import { navigate, pageURL, currentPage, getParam, setParams, useURL } from "./url";
 
 /** pages maps the last URL path segment of each page to its title in the navigation bar. */
@@ -125,6 +125,15 @@ function Account({ identity }: { identity: Whoami }) {
   );
 }
 
+/** OperatorLogin opens the login form of a server that requires no token. */
+function OperatorLogin() {
+  return (
+    <button title="The operator token shows all tenants" onClick={() => dispatchEvent(new Event(loginEvent))}>
+      Log in
+    </button>
+  );
+}
+
 function TenantSelector({ identity }: { identity: Whoami }) {
   const { data: tenantIDs } = useRequest(signal => selectableTenants(identity, 100, signal), []);
 
@@ -215,6 +224,7 @@ export function Header({ identity }: { identity: Whoami | undefined }) {
       {identity && monitors && <HealthIndicator />}
       {identity && <TenantSelector identity={identity} />}
       {identity?.name && <Account identity={identity} />}
+      {identity?.version && !identity.name && !identity.admin_api_enabled && <OperatorLogin />}
       <a
         class="docs"
         href={`${docsURL}#${pages[current]?.toLowerCase()}`}

@@ -59,10 +59,11 @@ func (a *App) connectAlertmanager() {
 	}
 }
 
-// localOnly reports whether the server is set up for the user of its own machine. Tokens or an explicit
-// server.enable_admin_api=false show that a proxy forwards the requests of other users.
+// localOnly reports whether the server is set up for the user of its own machine. Tokens, auth.external
+// or an explicit server.enable_admin_api=false show that a proxy forwards the requests of other users.
 func (c *Config) localOnly() bool {
-	return httpserver.IsLoopback(c.Server.HTTPListenAddress) && c.Server.adminPossible() && !c.Auth.Enabled()
+	proxied := c.Auth.Enabled() || c.Auth.External || !c.Server.EnableAdminAPI.Or(true)
+	return httpserver.IsLoopback(c.Server.HTTPListenAddress) && !proxied
 }
 
 // isLocalClient reports whether a client may add receivers at private addresses. A proxy can forward a request

@@ -96,6 +96,7 @@ type App struct {
 	clients            *clients.Tracker
 	tokenUses          *auth.UseFile
 	guard              *auth.Guard
+	operator           auth.Operator
 	http               *httpserver.Server
 	inflight           *inflight.Limiter
 	bucket             *backend.Store
@@ -198,6 +199,11 @@ func newApp(cfg Config, logOutput io.Writer, env environment) (*App, error) {
 	}
 	cfg.warnAboutAmbiguousValues(log)
 
+	// This precedes all changes to the data, so the previous release still runs after a refused start.
+	if err := cfg.requireAuthentication(env.host, log.With("component", "auth")); err != nil {
+		return nil, err
+	}
+
 	a := &App{environment: env, cfg: cfg, log: log, level: level, startTime: time.Now()}
 	a.reg.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	registerBuildInfo(a.reg, a.build)
@@ -263,6 +269,7 @@ func (a *App) start(ctx context.Context) error {
 		}
 		a.log.Debug("component started", "component_name", c.name, "duration", time.Since(began))
 	}
+	a.logHowToConnect()
 	a.started.Store(true)
 	a.log.Info("ready", "address", a.http.Address(), "duration", time.Since(a.startTime))
 	return nil

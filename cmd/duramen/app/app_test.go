@@ -60,6 +60,7 @@ func (l *logBuffer) String() string {
 func testConfig(dir string, args ...string) Config {
 	common := []string{
 		"-data-dir=" + dir, "-server.http-listen-address=127.0.0.1:0", "-log.level=debug", "-own-metrics.enabled=false",
+		"-server.enable-admin-api=true",
 		"-ingester.min-free-bytes=1", // The disk space check must not warn on a nearly full development disk.
 	}
 	if strings.Contains(strings.Join(args, " "), "-target=") ||
@@ -296,7 +297,7 @@ func TestEveryTargetIsBuilt(t *testing.T) {
 	for _, args := range [][]string{
 		nil,
 		{"-target=store-gateway"},
-		{"-memberlist.join=a:1"},
+		{"-memberlist.join=localhost:1"},
 		{"-target=distributor"},
 		{"-target=ingester"},
 		{"-target=querier"},
@@ -304,7 +305,7 @@ func TestEveryTargetIsBuilt(t *testing.T) {
 		{"-target=write"},
 		{"-target=read"},
 		{"-target=backend"},
-		{"-target=store-gateway", "-memberlist.join=a:1"},
+		{"-target=store-gateway", "-memberlist.join=localhost:1"},
 	} {
 		a, err := New(testConfig(t.TempDir(), args...), io.Discard)
 		require.NoError(t, err, args)

@@ -10,16 +10,13 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/grafana/regexp"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/httpserver"
-	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/tenant/auth"
-	"github.com/duramendb/duramen/test/poll"
 )
 
 var permissions = []string{"write", "read", "rules", "silence", "admin", "monitor", "operate"}
@@ -199,31 +196,30 @@ func TestEveryRouteRequiresDocumentedPermission(t *testing.T) {
 	require.Greater(t, checked, 5000)
 }
 
-// TestRoutesWithoutCredentials checks which routes need the admin API, and that a request through a
-// reverse proxy does not get it.
+// TestRoutesWithoutCredentials checks which routes need the admin API. The requests look local, like
+// those of a plain reverse proxy.
 func TestRoutesWithoutCredentials(t *testing.T) {
-	forEachRequest(t, nil, func(h http.Handler, method, path, cell string) {
-		rule := parseAccessRule(cell, method)
-		restricted := rule.needs == "admin" || rule.needs == "operate" || cell == "`monitor` (all tenants)"
-		for _, proxyHeader := range []string{"", "Forwarded", "X-Forwarded-For"} {
+	for _, setting := range []string{"auto", "false", "true"} {
+		args := []string{"-server.enable-admin-api=" + setting}
+		forEachRequest(t, args, func(h http.Handler, method, path, cell string) {
+			rule := parseAccessRule(cell, method)
+			restricted := rule.needs == "admin" || rule.needs == "operate" || cell == "`monitor` (all tenants)"
 			w, r := httptest.NewRecorder(), httptest.NewRequest(method, "http://localhost"+path, nil)
 			r.Header.Set(tenant.HeaderName, "a")
-			if proxyHeader != "" {
-				r.Header.Set(proxyHeader, "127.0.0.1")
-			}
 			h.ServeHTTP(w, r)
 
-			name := fmt.Sprintf("%s %s with %q: %s", method, path, proxyHeader, w.Body)
-			if restricted && proxyHeader != "" {
+			name := fmt.Sprintf("%s %s with %s: %s", method, path, setting, w.Body)
+			if restricted && setting != "true" {
 				require.Equal(t, http.StatusForbidden, w.Code, name)
-				continue
+				require.Contains(t, w.Body.String(), "server.enable_admin_api", name)
+				return
 			}
 			require.Equal(t, http.StatusOK, w.Code, name)
-			if rule.allTenants != "" && proxyHeader != "" {
+			if rule.allTenants != "" && setting != "true" {
 				require.Equal(t, "a", w.Body.String(), name)
 			}
-		}
-	})
+		})
+	}
 }
 
 func TestCredentialsAreCheckedAtStartup(t *testing.T) {
@@ -249,23 +245,10 @@ func TestCredentialsAreCheckedAtStartup(t *testing.T) {
 }
 
 func TestCredentialsRequireClusterKey(t *testing.T) {
-	for _, arg := range []string{"-memberlist.join=a:1", "-target=store-gateway"} {
+	for _, arg := range []string{"-memberlist.join=localhost:1", "-target=store-gateway"} {
 		_, err := Parse([]string{arg, "-bucket.filesystem.directory=b", writeCredentials(t)}, nil)
 		require.ErrorContains(t, err, "set memberlist.encryption_keys")
 	}
-}
-
-func TestClusterHealthReportsMemberWithoutCredentials(t *testing.T) {
-	c, key := newCluster(t), "-memberlist.encryption-keys="+strings.Repeat("A", 43)+"="
-	c.start("a-0", "a", roleAll, key)
-	c.start("b-0", "b", roleAll, key, writeCredentials(t))
-	c.start("c-0", "c", roleAll, key, writeCredentials(t))
-	c.waitActive()
-	poll.Until(t, func() bool {
-		page := c.nodes["a-0"].clusterPage()
-		return page.Level == ring.LevelWarn && slices.ContainsFunc(page.Reasons,
-			func(reason string) bool { return strings.HasPrefix(reason, "a-0: auth.credentials_file is not set") })
-	}, time.Minute, 10*time.Millisecond)
 }
 
 func TestWhoamiDescribesCredential(t *testing.T) {

@@ -21,7 +21,7 @@ func TestConfigCheckReportsTheExpiryOfEachCertificate(t *testing.T) {
 		return string(data)
 	}
 	check := func(args ...string) string {
-		cmd, err := Parse(append(args, "-config.check", "-memberlist.join=a:1",
+		cmd, err := Parse(append(args, "-config.check", "-memberlist.join=localhost:1",
 			"-bucket.filesystem.directory="+t.TempDir()), nil)
 		require.NoError(t, err)
 		var out strings.Builder

@@ -56,6 +56,10 @@ func checkConfig(cfg Config, stdout io.Writer) error {
 		return err
 	}
 
+	if _, err := cfg.selectCredentials(); err != nil {
+		return err
+	}
+
 	if _, err := cfg.checkCertificates(time.Now()); health.StateOf(err) == health.Warning {
 		log.Warn("a TLS certificate expires soon", "err", err)
 	} else if err != nil {

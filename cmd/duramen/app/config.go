@@ -129,16 +129,12 @@ func DefaultConfig() Config {
 // setting, its value and the valid values.
 func (c *Config) Validate() error {
 	errs := []error{
-		c.validateTarget(), c.validateSharedBucket(), c.validateGRPCAuthentication(), c.validateFormerMemoryLimit(),
+		c.validateTarget(), c.validateSharedBucket(), c.validateClusterKey(), c.validateGRPCAuthentication(),
+		c.validateFormerMemoryLimit(),
 	}
 	if len(c.Ruler.RuleFiles) > 0 && c.clustered() {
 		errs = append(errs, errors.New("ruler.rule_files is not supported in a cluster, which stores rules in the "+
 			"bucket; use POST /prometheus/config/v1/rules"))
-	}
-	if c.Auth.Enabled() && !c.clusterTrafficAuthenticated() {
-		errs = append(errs, errors.New("auth.credentials_file is set, but any host that reaches the gRPC or gossip "+
-			"port could bypass it; set memberlist.encryption_keys to the same key on all members (create one with "+
-			"openssl rand -base64 32)"))
 	}
 	if c.DataDir == "" {
 		errs = append(errs, errors.New("data_dir is empty; must be a directory on a local disk, such as ./data"))
@@ -152,13 +148,17 @@ func (c *Config) Validate() error {
 // validateSharedBucket rejects a cluster configuration in which each member would use a separate
 // bucket inside its own data directory.
 func (c *Config) validateSharedBucket() error {
-	if c.clustered() && c.usesBucket() && c.Bucket.Backend == backend.Filesystem &&
-		c.Bucket.Filesystem.Directory == "" {
+	if c.clustered() && c.usesBucket() && c.lacksSharedBucket() {
 		return errors.New(`bucket.filesystem.directory is empty, so each cluster member would use a separate bucket ` +
 			`in its data directory; use object storage (bucket.backend), or, if all members run on one machine, ` +
 			`set a local directory that all members share`)
 	}
 	return nil
+}
+
+// lacksSharedBucket reports whether the bucket is the default one, inside the data directory.
+func (c *Config) lacksSharedBucket() bool {
+	return c.Bucket.Backend == backend.Filesystem && c.Bucket.Filesystem.Directory == ""
 }
 
 // defaultTenant returns the tenant of requests without an X-Scope-OrgID header, or "" if the header

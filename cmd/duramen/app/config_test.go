@@ -26,8 +26,8 @@ func TestParseDefaults(t *testing.T) {
 	require.Equal(t, Run, cmd.Action)
 	require.Equal(t, DefaultConfig(), cmd.Config)
 	require.Equal(t, "./data", cmd.Config.DataDir)
-	require.Equal(t, ":9009", cmd.Config.Server.HTTPListenAddress)
-	require.Equal(t, ":9095", cmd.Config.Server.GRPCListenAddress)
+	require.Equal(t, "127.0.0.1:9009", cmd.Config.Server.HTTPListenAddress)
+	require.Equal(t, "127.0.0.1:9095", cmd.Config.Server.GRPCListenAddress)
 	require.Equal(t, "data/bucket", cmd.Config.bucketDir())
 	require.Empty(t, cmd.Config.Bucket.Filesystem.Directory)
 }
@@ -78,7 +78,7 @@ func TestEverySettingWorksInFileEnvironmentAndFlag(t *testing.T) {
 		"ingester.wal_compression":               "zstd",
 		"ingester.idle_timeout":                  "2h",
 		"ingester.local_retention_period":        "13h",
-		"memberlist.join":                        "a:7946",
+		"memberlist.join":                        "localhost:7946",
 		"tracing.otlp_endpoint":                  "localhost:4317",
 		"tracing.otlp_headers":                   "a=b",
 		"tracing.sample_ratio":                   "0.5",
@@ -104,6 +104,7 @@ func TestEverySettingWorksInFileEnvironmentAndFlag(t *testing.T) {
 		"limits.otlp_translation_strategy":       "NoTranslation",
 		"limits.retention_by_selector":           `[{"match": "m", "keep": "14d"}]`,
 		"limits.rollup_interval":                 "30m",
+		"ring.failure_domain":                    "node",
 		"ruler.alertmanager_urls":                "http://a:9093",
 		"ruler.external_url":                     "http://a",
 		"ruler.generator_url":                    "http://a/explore",
@@ -142,6 +143,15 @@ func TestEverySettingWorksInFileEnvironmentAndFlag(t *testing.T) {
 				extraArgs = []string{"-bucket.filesystem.directory=shared"}
 			}
 			fromFile, err := Parse(append(extraArgs, "-config.file", writeFile(t, content)), nil)
+			if len(path) == 3 && path[0] == "bucket" && path[1] != "filesystem" && path[2] != "upload_buffer_bytes" {
+				// The default backend is filesystem, so each source must reject the setting.
+				_, envErr := Parse(nil, []string{s.Env + "=" + value})
+				_, flagErr := Parse([]string{"-" + s.Flag + "=" + value}, nil)
+				for _, err := range []error{err, envErr, flagErr} {
+					require.ErrorContains(t, err, s.Path+` is set, but bucket.backend is "filesystem"`)
+				}
+				return
+			}
 			require.NoError(t, err)
 			fromEnv, err := Parse(extraArgs, []string{s.Env + "=" + value})
 			require.NoError(t, err)
@@ -314,7 +324,7 @@ func TestInvalidSettings(t *testing.T) {
 		},
 		{name: "bad port", args: []string{"-server.http-listen-address=:http"}, want: []string{"0 to 65535"}},
 		{
-			name: "same port", args: []string{"-server.http-listen-address=:9095"},
+			name: "same port", args: []string{"-server.http-listen-address=127.0.0.1:9095"},
 			want: []string{"grpc_listen_address", "another port"},
 		},
 		{

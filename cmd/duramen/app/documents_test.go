@@ -69,5 +69,5 @@ func TestClusterExamples(t *testing.T) {
 	require.Len(t, ids, 3)
 	require.Len(t, zones, 3)
 	require.Len(t, listeners, 12)
-	require.True(t, listeners[":7946"], "one member must listen on the join address")
+	require.True(t, listeners["127.0.0.1:7946"], "one member must listen on the join address")
 }

@@ -25,10 +25,6 @@ func buildGRPC(a *App) (*service.Service, error) {
 	if err != nil {
 		return nil, err
 	}
-	if !a.cfg.clusterTrafficAuthenticated() {
-		a.logger("grpc").Warn("cluster traffic is not authenticated", "impact", "any host that can reach the gRPC or "+
-			"gossip port can access the data of all tenants", "fix", "set memberlist.encryption_keys")
-	}
 
 	s, err := grpcserver.New(grpcserver.Config{
 		Listen:           a.host.Listen,

@@ -15,7 +15,7 @@ import (
 
 // TestEveryHealthCheckHasAnAlertAndIsDocumented also fails if an alert selects a check that does not exist.
 func TestEveryHealthCheckHasAnAlertAndIsDocumented(t *testing.T) {
-	a, err := New(testConfig(t.TempDir(), "-memberlist.join=a:1", writeCredentials(t),
+	a, err := New(testConfig(t.TempDir(), "-memberlist.join=localhost:1", writeCredentials(t),
 		"-memberlist.encryption-keys=AAAAAAAAAAAAAAAAAAAAAA=="), io.Discard)
 	require.NoError(t, err)
 	checks := a.healthChecks()

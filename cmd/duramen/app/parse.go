@@ -93,6 +93,7 @@ func Parse(args, environ []string) (_ *Command, err error) {
 	if err := l.ApplyArgs(args); err != nil {
 		return nil, err
 	}
+	l.cfg.defaultClusterAddresses(l.Settings)
 	if err := l.cfg.Validate(); err != nil {
 		return nil, err
 	}

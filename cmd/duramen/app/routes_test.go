@@ -162,51 +162,6 @@ func TestRoutes(t *testing.T) {
 	}
 }
 
-// TestDestructiveRequestsRequireAdminAPI checks that by default only loopback requests to a
-// loopback listener may destroy data.
-func TestDestructiveRequestsRequireAdminAPI(t *testing.T) {
-	for _, tc := range []struct {
-		address, setting string
-		allowed          bool
-	}{
-		{"127.0.0.1:0", "auto", true},
-		{"127.0.0.1:0", "auto", false}, // The request uses a host name that is not loopback.
-		{"[::1]:0", "auto", true},
-		{"localhost:0", "auto", true},
-		{":0", "auto", false},
-		{"0.0.0.0:0", "auto", false},
-		{"10.0.0.1:0", "auto", false},
-		{"metrics.example:0", "auto", false},
-		{"127.0.0.1:0", "false", false},
-		{":0", "true", true},
-	} {
-		t.Run(tc.address+" "+tc.setting, func(t *testing.T) {
-			a, err := New(testConfig(t.TempDir(), "-memberlist.join=127.0.0.1:1",
-				"-server.http-listen-address="+tc.address, "-server.enable-admin-api="+tc.setting), io.Discard)
-			require.NoError(t, err)
-			defer func() { require.NoError(t, a.close()) }()
-			h := accessOnly(t, a)
-			for _, path := range []string{
-				"/prometheus/api/v1/admin/tsdb/delete_series?match[]=up", "/compactor/delete_tenant", "/ring/forget",
-				"/ingester/prepare-shutdown", "/log-level",
-			} {
-				w := httptest.NewRecorder()
-				r := httptest.NewRequest(http.MethodPost, path, nil)
-				if tc.allowed {
-					r.Host = tc.address
-				}
-				r.Header.Set(tenant.HeaderName, "a")
-				h.ServeHTTP(w, r)
-				require.Equal(t, !tc.allowed, w.Code == http.StatusForbidden, "%s: %d %s",
-					path, w.Code, w.Body)
-				if w.Code == http.StatusForbidden {
-					require.Contains(t, w.Body.String(), "server.enable_admin_api is "+tc.setting)
-				}
-			}
-		})
-	}
-}
-
 // TestCrossOriginRequestsCannotChangeState checks every route with the headers that browsers send.
 // Requests without these headers must be served.
 func TestCrossOriginRequestsCannotChangeState(t *testing.T) {

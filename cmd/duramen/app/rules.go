@@ -1,7 +1,6 @@
 package app
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"net/http"
@@ -76,9 +75,12 @@ func buildNotifier(a *App) (_ *service.Service, err error) {
 	}
 	ownURL := func() string { return scheme + "://" + a.httpHostPort() }
 	cfg := a.cfg.Ruler.Notify
-	if a.cfg.Auth.Enabled() {
+	if cfg.TenantLabel == "" {
 		// Without the label, one tenant could resolve an equal alert of another tenant.
-		cfg.TenantLabel = cmp.Or(cfg.TenantLabel, "tenant")
+		cfg.TenantLabel = "tenant"
+		if !a.cfg.Auth.Enabled() {
+			cfg.UnlabeledTenant = a.cfg.defaultTenant()
+		}
 	}
 	a.notifier, err = notify.New(cfg, ownURL, a.limits, a.accounts, a.logger("notifier"), a.reg)
 	if err != nil {

@@ -4,13 +4,11 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"net/http"
 	"strings"
 	"time"
 
 	"github.com/grafana/regexp"
 
-	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/settings"
 	"github.com/duramendb/duramen/internal/settings/bytesize"
 	"github.com/duramendb/duramen/internal/settings/duration"
@@ -40,11 +38,12 @@ type serverConfig struct {
 }
 
 func (c *serverConfig) RegisterFlags(f *flag.FlagSet) {
-	f.StringVar(&c.HTTPListenAddress, "server.http-listen-address", ":9009",
-		"Listen address of the HTTP server, which serves remote write, queries, metrics, health checks and the web UI.")
-	f.StringVar(&c.GRPCListenAddress, "server.grpc-listen-address", ":9095",
-		"Listen address of the gRPC server. The server runs only on cluster members and store-gateways. It accepts "+
-			"any client unless memberlist.encryption_keys or server.grpc_tls.client_ca_file is set.")
+	f.StringVar(&c.HTTPListenAddress, "server.http-listen-address", "127.0.0.1:9009",
+		"Listen address of the HTTP server, which serves remote write, queries, metrics, health checks and the web "+
+			"UI. Use :9009 for all interfaces. On an address other than loopback, clients must authenticate.")
+	f.StringVar(&c.GRPCListenAddress, "server.grpc-listen-address", "127.0.0.1:9095",
+		"Listen address of the gRPC server, which runs only on cluster members. If the cluster spans several hosts, "+
+			"the default is :9095. An address other than loopback requires memberlist.encryption_keys.")
 	duration.Var(f, &c.ShutdownDelay, "server.shutdown-delay", 0,
 		"Time to keep serving requests after SIGTERM, while /ready returns 503. To restart without failed requests, "+
 			"allow enough time for your load balancer to stop sending traffic, such as 10s.")
@@ -69,9 +68,8 @@ func (c *serverConfig) RegisterFlags(f *flag.FlagSet) {
 			"protection.")
 	c.EnableAdminAPI = settings.Auto
 	f.Var(&c.EnableAdminAPI, "server.enable-admin-api",
-		`Allow all clients to list tenants, delete data and operate the process. "auto" allows it only for requests `+
-			`to localhost that have no proxy headers, on a server that listens on a loopback address. Behind a `+
-			`proxy on the same host, set it to false. It has no effect if auth.credentials_file is set.`)
+		`Allow all clients to list tenants, delete data and operate the process without a token. "auto" means `+
+			`false. It has no effect if requests need a token.`)
 	c.GRPCTLS.RegisterFlags("server.grpc-tls", f)
 }
 
@@ -110,17 +108,9 @@ func (c *serverConfig) Validate() error {
 	return errors.Join(append(errs, settings.InSection("grpc_tls", c.GRPCTLS.Validate()))...)
 }
 
-// adminPossible reports whether the admin API is enabled for at least some requests.
-func (c *serverConfig) adminPossible() bool {
-	return c.EnableAdminAPI.Or(httpserver.IsLoopback(c.HTTPListenAddress))
-}
-
-// adminEnabled reports whether the admin API is enabled for a request. If server.enable_admin_api
-// is "auto", both the listen address and the request's Host header must be loopback addresses.
-// Checking the header keeps a web page from reaching the admin API through DNS rebinding.
-func (c *serverConfig) adminEnabled(r *http.Request) bool {
-	return c.EnableAdminAPI.Or(c.adminPossible() && httpserver.IsDirectLoopback(r))
-}
+// adminAPI reports whether clients without a token have all permissions. The server cannot distinguish
+// a local client from a local proxy, so no address or header enables the admin API.
+func (c *serverConfig) adminAPI() bool { return c.EnableAdminAPI.Or(false) }
 
 // rulerConfig is the ruler section of the configuration. It combines rule evaluation, alert
 // notifications and rule files.

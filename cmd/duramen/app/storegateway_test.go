@@ -57,6 +57,7 @@ func TestQuerierReadsBlocksThroughStoreGateway(t *testing.T) {
 func TestStoreGatewayIsReadyWithoutBucket(t *testing.T) {
 	n := startNode(t, testConfig(t.TempDir(), "-target=store-gateway", "-server.grpc-listen-address=127.0.0.1:0",
 		"-memberlist.bind-address=127.0.0.1:0",
+		"-bucket.filesystem.directory=",
 		"-bucket.backend=s3", "-bucket.s3.bucket-name=b", "-bucket.s3.endpoint=127.0.0.1:1", "-bucket.s3.region=x",
 		"-bucket.s3.access-key-id=a", "-bucket.s3.secret-access-key=b"))
 	require.NotContains(t, n.do("GET", "/metrics", nil).body, "duramen_bucket_operations_total{")
@@ -107,7 +108,7 @@ func TestComponentOrderOfEachTarget(t *testing.T) {
 			"distributor, rules, built-in alertmanager, notifier, recent metrics, "+
 			"ruler, pushgateway, store gateway, grpc server, membership, ingester membership, "+
 			"notification drain, peer manifests, usage series",
-		names("-memberlist.join=a:1", "-own-metrics.enabled"))
+		names("-memberlist.join=localhost:1", "-own-metrics.enabled"))
 	require.Equal(t, "ring, peers, replicator, ha pairs, distributor, grpc server, membership",
 		names("-target=distributor"))
 	require.Equal(t, "bucket, manifests, ring, peers, shared bucket, "+

@@ -300,7 +300,7 @@ func buildQuerier(a *App) (_ *service.Service, err error) {
 	var opts querier.Options
 	opts.SubqueryStep = a.cfg.Ruler.Evaluation.EvaluationInterval
 	opts.BuildInfo = apiBuildInfo(a.build)
-	opts.AdminAPI = a.cfg.Auth.Enabled() || a.cfg.Server.adminPossible()
+	opts.AdminAPI = true // The operator token permits it on every server.
 	opts.ClockCheck = a.clock.Check
 	opts.Rules = a.ruleEndpoints()
 	opts.Usage = a.usage
@@ -401,18 +401,18 @@ func buildClock(a *App) (*service.Service, error) {
 // newAdminAPI returns the status API. All components and the health monitor must have been built.
 func (a *App) newAdminAPI() *admin.API {
 	p := admin.Process{
-		Version:        a.build.Version,
-		Roles:          a.cfg.ringRoles(),
-		StartTime:      a.startTime,
-		DataDir:        a.dataDir.Path(),
-		MemoryLimit:    a.memory.Limit.Bytes,
-		DeletionDelay:  a.cfg.Manifest.DeletionDelay,
-		FiringAlerts:   a.firingBuiltInAlerts,
-		QueryLog:       a.logger("querier"),
-		DataHealth:     a.reportDataHealth,
-		Now:            a.now,
-		CheckClock:     a.clock.Check,
-		RequiresTokens: a.cfg.Auth.Enabled(),
+		Version:       a.build.Version,
+		Roles:         a.cfg.ringRoles(),
+		StartTime:     a.startTime,
+		DataDir:       a.dataDir.Path(),
+		MemoryLimit:   a.memory.Limit.Bytes,
+		FailureDomain: a.cfg.Ring.FailureDomain,
+		DeletionDelay: a.cfg.Manifest.DeletionDelay,
+		FiringAlerts:  a.firingBuiltInAlerts,
+		QueryLog:      a.logger("querier"),
+		DataHealth:    a.reportDataHealth,
+		Now:           a.now,
+		CheckClock:    a.clock.Check,
 
 		Guard:       a.guard,
 		TokenUses:   a.tokenUses,

@@ -6,6 +6,7 @@ import (
 	"context"
 	"encoding/base64"
 	"encoding/json"
+	"errors"
 	"flag"
 	"fmt"
 	"io"
@@ -14,6 +15,7 @@ import (
 	"os"
 	"strings"
 
+	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/settings/tlsfiles"
 	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/tenant"
@@ -38,6 +40,7 @@ type Server struct {
 	NoDefaultContext bool
 
 	token         string // from the environment or a context
+	isDuramen     bool   // true if contexts apply, so that the server is not another system
 	contextTenant bool   // true if a context supplies the default of Tenant
 }
 
@@ -50,10 +53,22 @@ func (s *Server) RegisterFlags(f *flag.FlagSet) {
 			"its default tenant. A query can read several tenants, such as 'a|b'.")
 }
 
+// RegisterTenant registers -tenant for a command that writes to a bucket. A context supplies its default.
+func (s *Server) RegisterTenant(f *flag.FlagSet, usage string) {
+	s.contextTenant = true
+	f.Func("tenant", usage, func(id string) error {
+		if s.Tenant = id; id == "" { // An unset variable in a script must not select a default tenant.
+			return errors.New("the tenant ID is empty")
+		}
+		return nil
+	})
+}
+
 // RegisterURL registers the same flags as RegisterFlags, except -tenant. value and usage are the
 // default and the help text of -url. If value is empty, the command has a server only if a flag selects it.
 func (s *Server) RegisterURL(f *flag.FlagSet, value, usage string) {
 	s.RegisterConnection(f, value, usage)
+	s.isDuramen = true
 	f.Var(&contextFlag{server: s}, "context", "Saved context to use, by `name`. See \"duramenctl context\".")
 }
 
@@ -137,18 +152,23 @@ func (s *Server) Transport(base *http.Transport) (http.RoundTripper, error) {
 		base.TLSClientConfig, base.ForceAttemptHTTP2 = config, true
 	}
 
+	var next http.RoundTripper = base
+	if s.isDuramen && s.TokenFile == "" && s.token == "" && httpserver.IsLoopback(to.Host) {
+		next = newOperatorTransport(base, to)
+	}
+
 	switch {
 	case s.TokenFile != "":
 		token, err := readSecret("-token-file", s.TokenFile)
-		return &authTransport{base, to, "Bearer " + token}, err
+		return &authTransport{next, to, "Bearer " + token}, err
 	case s.PasswordFile != "":
 		password, err := readSecret("-basic-auth.password-file", s.PasswordFile)
 		encoded := base64.StdEncoding.EncodeToString([]byte(s.Username + ":" + password))
-		return &authTransport{base, to, "Basic " + encoded}, err
+		return &authTransport{next, to, "Basic " + encoded}, err
 	case s.token != "":
-		return &authTransport{base, to, "Bearer " + s.token}, nil
+		return &authTransport{next, to, "Bearer " + s.token}, nil
 	default:
-		return base, nil
+		return next, nil
 	}
 }
 
@@ -164,8 +184,7 @@ func readSecret(flagName, path string) (string, error) {
 // authTransport adds the Authorization header to requests for one server. It does not send the
 // header after a redirect to another host, or from HTTPS to HTTP.
 type authTransport struct {
-	*http.Transport
-
+	next          http.RoundTripper
 	server        *url.URL
 	authorization string
 }
@@ -176,7 +195,12 @@ func (t *authTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 		r = r.Clone(r.Context())
 		r.Header.Set("Authorization", t.authorization)
 	}
-	return t.Transport.RoundTrip(r)
+	return t.next.RoundTrip(r)
+}
+
+// CloseIdleConnections is called by the method of http.Client with the same name.
+func (t *authTransport) CloseIdleConnections() {
+	(&http.Client{Transport: t.next}).CloseIdleConnections()
 }
 
 // Client validates the flags and returns an HTTP client with keep-alives disabled.

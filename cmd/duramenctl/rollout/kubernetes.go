@@ -65,7 +65,12 @@ type statefulSet struct {
 	}
 }
 
-type podSpec struct{ Containers []container }
+type podSpec struct {
+	Containers []container
+	Volumes    []volume
+}
+
+type volume struct{ Secret struct{ SecretName string } }
 
 type container struct{ Args []string }
 

@@ -64,6 +64,9 @@ func (r *rollout) prepare(ctx context.Context, env cli.Env, args []string) error
 	if err := r.checkKeys(ctx, in, keys); err != nil {
 		return err
 	}
+	if err := r.prepareTokens(ctx, in); err != nil {
+		return err
+	}
 	if err := r.createSecrets(ctx, keys); err != nil {
 		return err
 	}

@@ -34,6 +34,7 @@ type rollout struct {
 	proxyURL, namespace, release, keySecrets string
 	timeout                                  time.Duration
 	withoutTokens                            bool
+	tokensSecret, defaultTenant              string
 	chart, otherCharts, name                 string
 	storageClass                             *string // nil if the class is not checked
 
@@ -66,6 +67,11 @@ but not its pods. The manifest that you apply next must then set the number of r
 				r.registerFlags(f)
 				f.BoolVar(&r.withoutTokens, "expect-no-tokens", false,
 					"Fail if the installation requires tokens. Set it if the new manifests do not.")
+				f.StringVar(&r.tokensSecret, "tokens-secret", "",
+					"Secret with generated tokens. A new installation creates it. Fail if an existing installation\n"+
+						"uses other tokens, or none.")
+				f.StringVar(&r.defaultTenant, "default-tenant", "",
+					"Tenant of the requests with a generated token that select no tenant.")
 				f.StringVar(&r.name, "expect-name", "",
 					"Fail if the installation has another value of the label app.kubernetes.io/name.")
 				f.StringVar(&r.otherCharts, "other-charts", "",

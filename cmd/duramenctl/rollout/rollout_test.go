@@ -443,6 +443,33 @@ func TestPrepareKeepsAuthentication(t *testing.T) {
 	}
 }
 
+func TestPrepareGeneratesTokensOnlyForNewInstallation(t *testing.T) {
+	prepare := func(f *fixture, secretExists bool) error {
+		if !secretExists {
+			f.status = map[string]int{"secrets/tokens": http.StatusNotFound}
+		}
+		r := f.connect(t)
+		r.tokensSecret = "tokens"
+		return r.prepare(t.Context(), cli.Env{Stdout: io.Discard}, nil)
+	}
+	f := &fixture{}
+	require.NoError(t, prepare(f, false))
+	require.Equal(t, []string{"POST secrets"}, f.changes)
+
+	f = &fixture{claims: []claim{{}}}
+	require.NoError(t, prepare(f, true))
+	require.ErrorContains(t, prepare(f, false), "auth.exposeWithoutTokens", "after a full stop")
+	require.Empty(t, f.changes)
+
+	f = newFixture()
+	require.ErrorContains(t, prepare(f, true), "auth.exposeWithoutTokens")
+	f.sets, f.pods = nil, f.pods[:1]
+	f.pods[0].Spec.Volumes = []volume{{}, {}}
+	f.pods[0].Spec.Volumes[1].Secret.SecretName = "tokens"
+	require.NoError(t, prepare(f, true))
+	require.Empty(t, f.changes)
+}
+
 func TestPrepareRejectsChangeOfImmutableFields(t *testing.T) {
 	f := newFixture()
 	f.sets = f.sets[:1]

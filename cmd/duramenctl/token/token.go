@@ -16,10 +16,10 @@ import (
 // Command returns the token command group.
 func Command() cli.Command {
 	return cli.Command{
-		Name: "token", Summary: "create a token, or list the tokens with their last use", Default: "create",
+		Name: "token", Summary: "create, list or show tokens", Default: "create",
 		Long:     "The default command is create.",
 		Example:  "duramenctl token -output team-a.token\nduramenctl token list",
-		Commands: []cli.Command{createCommand(), listCommand()},
+		Commands: []cli.Command{createCommand(), listCommand(), showCommand()},
 	}
 }
 

@@ -1,19 +1,31 @@
-{{/* Is not empty if requests need a token. */}}
-{{- define "duramen.authEnabled" -}}
+{{/* Is not empty if the values provide the credentials. */}}
+{{- define "duramen.ownCredentials" -}}
 {{- if or .Values.auth.existingSecret .Values.auth.credentials }}true{{ end }}
 {{- end }}
 
-{{/* Fails if clients need no token. The arguments are the root context and the object that exposes the servers. */}}
-{{- define "duramen.requireTokens" -}}
-{{- if not (or (include "duramen.authEnabled" (first .)) (first .).Values.auth.exposeWithoutTokens) }}
-  {{- $advice := "set auth.existingSecret, or set auth.exposeWithoutTokens if a proxy authenticates the clients" }}
-  {{- fail (print (last .) " would let every client read and write all data: " $advice) }}
+{{/* The Secret that the hook "prepare" fills with new tokens, if the values select no other authentication. */}}
+{{- define "duramen.generatedSecret" -}}
+{{- if not (or (include "duramen.ownCredentials" .) .Values.auth.exposeWithoutTokens) -}}
+{{ include "duramen.name" . }}-tokens
 {{- end }}
+{{- end }}
+
+{{/* Is not empty if requests need a token. */}}
+{{- define "duramen.authEnabled" -}}
+{{- if or (include "duramen.ownCredentials" .) (include "duramen.generatedSecret" .) }}true{{ end }}
 {{- end }}
 
 {{/* The Secret with monitor-token and test-token, if any. */}}
 {{- define "duramen.tokenSecret" -}}
-{{ .Values.auth.existingSecret | default .Values.auth.filesSecret | default "" }}
+{{ .Values.auth.existingSecret | default .Values.auth.filesSecret | default (include "duramen.generatedSecret" .) }}
+{{- end }}
+
+{{/* The tenant of the requests with a generated token that select none. It is empty if the header is required. */}}
+{{- define "duramen.defaultTenant" -}}
+{{- $required := dig "tenancy" "header_required" "auto" .Values.settings | toString }}
+{{- if or (eq $required "false") (and (eq $required "auto") (eq .Values.shape "single")) -}}
+{{ dig "tenancy" "default_tenant" "anonymous" .Values.settings }}
+{{- end }}
 {{- end }}
 
 {{/* The credentials file from the values. It has no secrets, only hashes and paths. */}}

@@ -51,7 +51,19 @@ The workload's field "besideServer" places the pod on the node of the server.
   {{- /* The failure of a node must affect only one zone. */}}
   {{- $others := list (dict "key" "duramen/zone" "operator" "NotIn" "values" (list $w.zone.name)) }}
   {{- $ingesters := set $servers "duramen/ingester" "true" }}
-  {{- $selectors = dict "podAntiAffinity" (dict "matchLabels" $ingesters "matchExpressions" $others) }}
+  {{- $apart := dict "matchLabels" $ingesters "matchExpressions" $others }}
+  {{- $selectors = dict "podAntiAffinity" $apart }}
+  {{- if not (include "duramen.zonesArePinned" $) }}
+    {{- /* Each zone should fill its own availability zone. A required rule would fail with fewer than three. */}}
+    {{- $together := dict "matchLabels" (merge (dict "duramen/zone" $w.zone.name) $ingesters) }}
+    {{- range $kind, $selector := dict "podAntiAffinity" $apart "podAffinity" $together }}
+      {{- $preferred := "preferredDuringSchedulingIgnoredDuringExecution" }}
+      {{- $rules := get $affinity $kind | default dict }}
+      {{- $term := dict "topologyKey" "topology.kubernetes.io/zone" "labelSelector" $selector }}
+      {{- $all := append (get $rules $preferred | default list) (dict "weight" 100 "podAffinityTerm" $term) }}
+      {{- $affinity = set $affinity $kind (set $rules $preferred $all) }}
+    {{- end }}
+  {{- end }}
 {{- end }}
 {{- range $kind, $selector := $selectors }}
   {{- $required := "requiredDuringSchedulingIgnoredDuringExecution" }}
@@ -60,6 +72,15 @@ The workload's field "besideServer" places the pod on the node of the server.
   {{- $affinity = set $affinity $kind (set $rules $required (append (get $rules $required | default list) $term)) }}
 {{- end }}
 {{- toYaml $affinity }}
+{{- end }}
+
+{{/* Is not empty if the node selectors place each zone in its own availability zone. */}}
+{{- define "duramen.zonesArePinned" -}}
+{{- $sites := list }}
+{{- range .Values.zones }}
+  {{- $sites = append $sites (get (.nodeSelector | default dict) "topology.kubernetes.io/zone") }}
+{{- end }}
+{{- if eq (compact $sites | uniq | len) (len .Values.zones) }}true{{ end }}
 {{- end }}
 
 {{/* The list of topology spread constraints. The arguments are the root context and the workload. */}}

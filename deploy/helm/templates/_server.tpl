@@ -4,9 +4,6 @@ thus makes the pods outdated, and a container that restarts during a rollout kee
 */}}
 {{- define "duramen.config" -}}
 {{- $bucket := omit .Values.bucket "existingSecret" | deepCopy }}
-{{- if and (eq (toString $bucket.backend) "s3") (not .Values.bucket.existingSecret) }}
-  {{- $bucket = mergeOverwrite (dict "s3" (dict "iam" true)) $bucket }}
-{{- end }}
 {{- /* Kubernetes routes requests to a pod for a few seconds after its termination has begun. */}}
 {{- $config := dict "server" (dict "shutdown_delay" "5s") }}
 {{- with $bucket }}{{ $config = set $config "bucket" . }}{{ end }}
@@ -36,6 +33,8 @@ thus makes the pods outdated, and a container that restarts during a rollout kee
 - -limits.overrides-file=/etc/duramen/overrides/overrides.yaml
 {{- if include "duramen.authEnabled" $ }}
 - -auth.credentials-file=/etc/duramen/auth/credentials.yaml
+{{- else }}
+- -auth.external=true
 {{- end }}
 {{- if include "duramen.alertmanagerSecret" . }}
 - -ruler.alertmanager-config-file=/etc/duramen/alertmanager/alertmanager.yml
@@ -50,6 +49,9 @@ thus makes the pods outdated, and a container that restarts during a rollout kee
 - -memberlist.cluster-label={{ include "duramen.name" $ }}.{{ include "duramen.namespace" $ }}
 - -ring.instance-id=$(POD_NAME)
 - -ring.instance-addr=$(POD_IP)
+{{- if not (or (include "duramen.zonesArePinned" $) (dig "ring" "failure_domain" "" $.Values.settings)) }}
+- -ring.failure-domain=node
+{{- end }}
 {{- with $w.zone }}
 - -ring.instance-zone={{ .name }}
 {{- end }}
@@ -96,7 +98,7 @@ env:
 {{- end }}
 {{- end }}
 
-{{/* The volumes of a server, except for "data" and for overrides and credentials from the values. */}}
+{{/* The volumes of a server, except for "data", generated tokens, and overrides and credentials from the values. */}}
 {{- define "duramen.volumes" -}}
 - {name: tmp, emptyDir: {}}
 - name: config
@@ -218,6 +220,12 @@ spec:
     {{- end }}
     {{- if $.Values.auth.credentials }}
     - {name: auth, configMap: {name: {{ include "duramen.name" $ }}-credentials}}
+    {{- end }}
+    {{- with include "duramen.generatedSecret" $ }}
+    - name: auth
+      secret:
+        secretName: {{ . | quote }}
+        items: [{key: credentials.yaml, path: credentials.yaml}]
     {{- end }}
     {{- include "duramen.volumes" $ | nindent 4 }}
 {{- end }}

@@ -16,6 +16,9 @@ spec:
       {{- $files = set $files "duramen/overrides" (include "duramen.overrides" . | printf "%s\n") }}
       {{- if .Values.auth.credentials }}
         {{- $files = set $files "duramen/credentials" (include "duramen.credentials" . | printf "%s\n") }}
+      {{- else if include "duramen.generatedSecret" . }}
+        {{- /* The next step creates the real file. */}}
+        {{- $files = set $files "duramen/credentials" "credentials: []\n" }}
       {{- end }}
       {{- if .Values.auth.serviceAccountIssuer }}
         {{- $files = merge $files (include "duramen.kubernetesClient" . | fromYaml) }}
@@ -56,7 +59,7 @@ spec:
             items:
               - {path: overrides.yaml, fieldRef: {fieldPath: "metadata.annotations['duramen/overrides']"}}
         {{- end }}
-        {{- if .Values.auth.credentials }}
+        {{- if hasKey $files "duramen/credentials" }}
         - name: auth
           downwardAPI:
             items:
@@ -68,7 +71,7 @@ spec:
         {{- include "duramen.volumes" . | nindent 8 }}
 {{- end }}
 ---
-# Step 2 creates or checks the cluster key, removes ingesters and grows volumes.
+# Step 2 creates or checks the cluster key and the tokens, removes ingesters and grows volumes.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -77,8 +80,9 @@ spec:
   {{- $args := list "prepare" (print "-expect-name=" (include "duramen.appName" .)) }}
   {{- $args = append $args (print "-expect-storage-class=" (include "duramen.storageClass" . | trimPrefix "-")) }}
   {{- with .Values.rollout.otherAliases }}{{ $args = append $args (print "-other-charts=" (join "," .)) }}{{ end }}
-  {{- if not (or (include "duramen.authEnabled" .) .Values.auth.exposeWithoutTokens) }}
-    {{- $args = append $args "-expect-no-tokens" }}
+  {{- with include "duramen.generatedSecret" . }}
+    {{- $args = append $args (print "-tokens-secret=" .) }}
+    {{- $args = append $args (print "-default-tenant=" (include "duramen.defaultTenant" $)) }}
   {{- end }}
   {{- range $workloads }}
     {{- if .storage }}{{ $args = append $args (printf "%s=%d,%s" .name (int .replicas) .storage) }}{{ end }}
@@ -117,8 +121,8 @@ rules:
     verbs: [get, patch, delete]
   - {apiGroups: [""], resources: [pods], verbs: [list, delete]}
   - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [list, patch, delete]}
-  {{- with include "duramen.keySecrets" . }}
-  - {apiGroups: [""], resources: [secrets], verbs: [get], resourceNames: {{ splitList "," . | toJson }}}
+  {{- with include "duramen.generatedSecret" . | append (include "duramen.keySecrets" . | splitList ",") | compact }}
+  - {apiGroups: [""], resources: [secrets], verbs: [get], resourceNames: {{ toJson . }}}
   - {apiGroups: [""], resources: [secrets], verbs: [create]}
   {{- end }}
 ---

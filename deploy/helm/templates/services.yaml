@@ -3,9 +3,6 @@
 {{- $own := get ($.Values.service | default dict) $name | default dict }}
 {{- $service := include "duramen.overlay" (list $shared $own) | fromYaml }}
 {{- $type := $service.type | default "ClusterIP" }}
-{{- if ne $type "ClusterIP" }}
-  {{- include "duramen.requireTokens" (list $ (print "a Service of the type " $type)) }}
-{{- end }}
 {{- /* Kubernetes rejects the shared fields that do not apply to the type of this Service. */}}
 {{- $spec := omit $service "labels" "annotations" "port" "nodePort" "preferSameZone" }}
 {{- if ne $type "LoadBalancer" }}{{ $spec = omit $spec "loadBalancerClass" "loadBalancerSourceRanges" }}{{ end }}

@@ -36,6 +36,9 @@
 {{- range list "target" "data_dir" }}
   {{- if hasKey $config . }}{{ fail (printf "settings.%s is set by the chart" .) }}{{ end }}
 {{- end }}
+{{- if hasKey (get $config "auth" | default dict) "external" }}
+  {{- fail "settings.auth.external is set by the chart: use auth.exposeWithoutTokens" }}
+{{- end }}
 {{- $fixed := dict "auth" (list "credentials_file") "limits" (list "overrides_file") }}
 {{- $fixed = set $fixed "server" (list "http_listen_address" "grpc_listen_address") }}
 {{- $fixed = set $fixed "ring" (list "instance_id" "instance_addr" "instance_zone") }}
@@ -70,13 +73,13 @@
   {{- if and .existingSecret (or .credentials .issuers) }}
     {{- fail "auth.existingSecret has the whole credentials file: remove it, or auth.credentials and auth.issuers" }}
   {{- end }}
-  {{- if and (or .issuers .serviceAccountIssuer .filesSecret) (not (include "duramen.authEnabled" $)) }}
-    {{- fail "auth.credentials is empty, so every client could read and write all data" }}
+  {{- if and (or .issuers .serviceAccountIssuer .filesSecret) (not (include "duramen.ownCredentials" $)) }}
+    {{- fail "auth.credentials is empty, so auth.issuers, auth.serviceAccountIssuer and auth.filesSecret are unused" }}
   {{- end }}
-  {{- if not (or (include "duramen.authEnabled" $) .exposeWithoutTokens) }}
+  {{- if include "duramen.generatedSecret" $ }}
     {{- if kindIs "slice" .credentials }}
       {{- $advice := "keep one credential, or set auth.exposeWithoutTokens" }}
-      {{- fail (print "auth.credentials is empty, so every client could read and write all data: " $advice) }}
+      {{- fail (print "auth.credentials is empty: " $advice) }}
     {{- end }}
   {{- end }}
   {{- if regexMatch `dmn_[a-z2-7]{52}|"client_secret":` (toJson .) }}
@@ -86,11 +89,6 @@
     {{- fail "podMonitor needs a token: set auth.filesSecret to a Secret with the entry monitor-token" }}
   {{- end }}
 {{- end }}
-
-{{- $ingress := .Values.ingress | default dict }}
-{{- $route := .Values.httpRoute | default dict }}
-{{- $exposed := or (and $ingress.enabled $ingress.host) (and $route.enabled $route.parentRefs) }}
-{{- if $exposed }}{{ include "duramen.requireTokens" (list . "ingress or httpRoute") }}{{ end }}
 
 {{- if eq (include "duramen.serviceAccount" .) (include "duramen.hookServiceAccount" .) }}
   {{- fail "serviceAccount.name must differ from the service account of the hooks, which may delete volumes" }}

@@ -39,8 +39,6 @@ import (
 const (
 	clusterKey      = "the key of the cluster: 32 bytes"
 	otherClusterKey = "a different key, also 32 bytes.."
-
-	unauthenticatedWarning = "cluster traffic is not authenticated"
 )
 
 func clusterKeysFlag(keys ...string) string {
@@ -261,7 +259,6 @@ func TestClusterWithoutKeysIsOpen(t *testing.T) {
 	t.Parallel()
 	c := startZones(t)
 	n := c.Nodes[0]
-	require.Contains(t, n.LogTail(1<<20), unauthenticatedWarning)
 	storeSalary(t, n, n.RPC())
 
 	intruder := launchIntruder(t, c, "intruder-0")
@@ -275,7 +272,6 @@ func TestClusterKeyStopsGRPCAndGossipAttacks(t *testing.T) {
 	c := startZones(t, clusterKey)
 	n := c.Nodes[0]
 	api, trusted := victimClient(t, n.URL()), tlsTunnel(t, n.RPC(), clusterKey)
-	require.NotContains(t, n.LogTail(1<<20), unauthenticatedWarning)
 	storeSalary(t, n, trusted)
 	metric := func(name string, fragments ...string) float64 {
 		value, err := api.Metric(t.Context(), name, fragments...)

@@ -133,11 +133,12 @@ func (c *Cluster) Add(m Member) (*Node, error) {
 			"-target=" + m.Target, "-ring.instance-id=" + m.Name, "-ring.instance-zone=" + m.Zone,
 			"-data-dir=" + filepath.Join(dir, "data"),
 			"-server.http-listen-address=" + n.http, "-server.grpc-listen-address=" + n.rpc,
-			"-server.enable-admin-api=true", // In a network namespace, the listen address is not loopback.
+			"-server.enable-admin-api=true",
 			"-bucket.filesystem.directory=" + c.Bucket(),
 		}, c.cfg.Args, m.Args),
 	}
 	if m.Host != nil {
+		n.spec.Args = append(n.spec.Args, "-auth.external=true") // Only the test reaches the network of the hosts.
 		n.spec.Binary, n.spec.Args = m.Host.wrap(n.spec.Binary, n.spec.Args)
 	}
 	c.Nodes = append(c.Nodes, n)

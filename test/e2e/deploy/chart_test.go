@@ -161,7 +161,7 @@ func checkPodSettings(t *testing.T, objects []object, pod podTemplate) {
 		require.NoError(t, os.MkdirAll(filepath.Join(dir, filepath.Dir(name)), 0o700))
 		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(content), 0o600))
 	}
-	require.Contains(t, pod.Metadata.Annotations["duramen/config"], "iam: true", "the values have no access key")
+	require.NotContains(t, pod.Metadata.Annotations["duramen/config"], "iam", "the values request no metadata service")
 
 	expand := strings.NewReplacer("/etc/duramen", dir, "$(POD_IP)", "10.1.2.3", "$(POD_NAME)", "pod-0",
 		"$(CLUSTER_KEY_0)", strings.Repeat("A", 32)).Replace
@@ -194,7 +194,7 @@ func TestChartRejectsInvalidValues(t *testing.T) {
 
 		"commonLabels.duramen/server=x":          "is set by the chart",
 		"server.podAnnotations.duramen/config=x": "is set by the chart",
-		"service.write.type=NodePort":            "auth.existingSecret",
+		"settings.auth.external=true":            "use auth.exposeWithoutTokens",
 		"serviceAccount.name=duramen-rollout":    "must differ",
 		"rbac.create=false":                      "rollout.existingServiceAccount",
 		"image.digest=latest":                    "digest",

@@ -77,14 +77,22 @@ func TestChartPassesAlertmanagerSecretOnlyToRulers(t *testing.T) {
 	require.ErrorContains(t, err, "is set by the chart")
 }
 
-func TestChartExposesNoServerWithoutTokens(t *testing.T) {
-	for kind, values := range map[string]string{
-		"Ingress":   "ingress.enabled=true,ingress.host=example.net",
-		"HTTPRoute": "httpRoute.enabled=true,httpRoute.parentRefs[0].name=gateway",
-	} {
-		_, err := template(t, values)
-		require.ErrorContains(t, err, "auth.existingSecret", kind)
-		require.Len(t, ofKind(render(t, values+",auth.exposeWithoutTokens=true"), kind), 1)
+func TestChartRequiresTokensByDefault(t *testing.T) {
+	for _, shape := range []string{"single", "cluster", "roles"} {
+		values := "bucket.backend=s3,podMonitor.enabled=true,service.type=NodePort,shape=" + shape
+		for _, w := range ofKind(render(t, values), "StatefulSet", "Deployment") {
+			args := w.Spec.Template.Spec.Containers[0].Args
+			require.Contains(t, args, "-auth.credentials-file=/etc/duramen/auth/credentials.yaml", shape)
+		}
+		out, err := template(t, values)
+		require.NoError(t, err)
+		require.Contains(t, string(out), `{name: "duramen-tokens", key: monitor-token}`)
+		require.Equal(t, shape == "single", strings.Contains(string(out), "-default-tenant=anonymous"))
+
+		out, err = template(t, values+",auth.exposeWithoutTokens=true")
+		require.NoError(t, err)
+		require.Contains(t, string(out), "-auth.external=true")
+		require.NotContains(t, string(out), "duramen-tokens")
 	}
 }
 
@@ -124,6 +132,6 @@ func TestChartRejectsRemovalOfLastCredential(t *testing.T) {
 	} {
 		out, err := template(t, values)
 		require.NoError(t, err)
-		require.Equal(t, guarded, strings.Contains(string(out), "-expect-no-tokens"), values)
+		require.Equal(t, guarded, strings.Contains(string(out), "-tokens-secret=duramen-tokens"), values)
 	}
 }

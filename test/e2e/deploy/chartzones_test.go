@@ -1,6 +1,8 @@
 package deploy
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -46,5 +48,24 @@ func TestChartRoutesClientsToTheirOwnZone(t *testing.T) {
 				require.Equal(t, want, got, service)
 			}
 		})
+	}
+}
+
+func TestChartClaimsOnlyTheFailureDomainOfItsPlacement(t *testing.T) {
+	zones := func(sites ...string) (values string) {
+		for i, site := range sites {
+			values += fmt.Sprintf(`,zones[%d].name=z%[1]d,zones[%[1]d].nodeSelector.topology\.kubernetes\.io/zone=%s`,
+				i, site)
+		}
+		return values
+	}
+	for values, pinned := range map[string]bool{"": false, zones("x", "x", "y"): false, zones("x", "y", "z"): true} {
+		out, err := template(t, "shape=cluster,bucket.backend=s3"+values)
+		require.NoError(t, err)
+		text := string(out)
+		require.Equal(t, !pinned, strings.Contains(text, "-ring.failure-domain=node"), values)
+		require.Equal(t, !pinned, strings.Contains(text, "preferredDuringScheduling"), values)
+		require.Equal(t, !pinned, strings.Contains(text, "topologyKey: topology.kubernetes.io/zone"), values)
+		require.Equal(t, 3, strings.Count(text, "topologyKey: kubernetes.io/hostname"), values)
 	}
 }

@@ -37,7 +37,8 @@ func lookPathOrSkip(t *testing.T, name string) string {
 
 func TestSystemdUnit(t *testing.T) {
 	for _, config := range []string{"deploy/systemd/duramen.yaml", "tools/release/package/duramen.yaml"} {
-		checkSettings(t, []string{"-config.file=" + repoPath(t, config), "-data-dir=/var/lib/duramen"}, nil)
+		checkSettings(t, []string{"-config.file=" + repoPath(t, config), "-data-dir=" + t.TempDir()},
+			[]string{"DURAMEN_MEMBERLIST_ENCRYPTION_KEYS=" + strings.Repeat("A", 32)})
 	}
 	cmd := exec.CommandContext(t.Context(), lookPathOrSkip(t, "systemd-analyze"), "security", "--offline=true",
 		"--threshold=25", repoPath(t, "deploy/systemd/duramen.service"))

@@ -25,6 +25,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/e2e/processtest"
+	"github.com/duramendb/duramen/test/offline"
 	"github.com/duramendb/duramen/test/poll"
 	"github.com/duramendb/duramen/test/repo"
 )
@@ -132,7 +133,9 @@ func (w *environment) start(t *testing.T, p *page) {
 	if w.duramen != nil {
 		return
 	}
-	w.duramen = processtest.Duramen(t, duramenBinary, filepath.Join(w.dir, "duramen"), "-ingester.min-free-bytes=1")
+	// The API reference states that its examples need the admin API. All other pages must work without it.
+	w.duramen = processtest.Duramen(t, duramenBinary, filepath.Join(w.dir, "duramen"), "-ingester.min-free-bytes=1",
+		fmt.Sprint("-server.enable-admin-api=", p.name == "docs/reference/http-api.md"))
 	if slices.ContainsFunc(p.blocks, func(b block) bool { return strings.Contains(b.text, "tenant health") }) {
 		// Data health is unknown until the distributor has observed its readiness, which takes up to a second.
 		poll.Until(t, func() error {
@@ -194,6 +197,7 @@ func (w *environment) run(t *testing.T, at, text string) string {
 		text = strings.ReplaceAll(text, "go run ./cmd/"+tool+" ", tool+" ")
 		text = strings.ReplaceAll(text, "bin/"+tool+" ", tool+" ")
 	}
+	offline.RequireLoopback(t, text)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "bash", "-euo", "pipefail", "-c", text)
@@ -203,6 +207,7 @@ func (w *environment) run(t *testing.T, at, text string) string {
 	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "DURAMENCTL_") })
 	cmd.Env = append(cmd.Env, "PATH="+filepath.Join(w.dir, "bin")+":"+os.Getenv("PATH"), "HOME="+work,
 		"XDG_CONFIG_HOME=")
+	cmd.Env = append(cmd.Env, offline.Environ()...)
 	var out, errs strings.Builder
 	cmd.Stdout, cmd.Stderr = &out, &errs
 	require.NoError(t, cmd.Run(), "%s\n%s\n%s%s", at, text, out.String(), errs.String())
@@ -273,6 +278,9 @@ func checkYAML(t *testing.T, at string, b block) {
 	if strings.Contains(b.text, "access_key_id:") && !strings.Contains(b.text, "secret_access_key:") {
 		// The pages pass the secret through the environment.
 		check.Env = append(os.Environ(), "DURAMEN_BUCKET_S3_SECRET_ACCESS_KEY=x")
+	}
+	if has("memberlist") && !strings.Contains(b.text, "encryption_keys") {
+		check.Env = append(check.Environ(), "DURAMEN_MEMBERLIST_ENCRYPTION_KEYS="+strings.Repeat("A", 32))
 	}
 	out, err := check.CombinedOutput()
 	require.NoError(t, err, "%s: %s", at, out)

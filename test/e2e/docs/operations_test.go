@@ -179,7 +179,7 @@ func TestRepairCorruptManifest(t *testing.T) {
 
 func TestDeleteSeries(t *testing.T) {
 	s := newProcedure(t, retentionPage, "delete series")
-	s.startNode(s.config())
+	s.startNode("")
 	s.write(10)
 	s.flush()
 	s.write(5)

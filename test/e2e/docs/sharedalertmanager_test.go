@@ -13,6 +13,7 @@ import (
 
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/rules/alertmanager"
+	"github.com/duramendb/duramen/test/offline"
 	"github.com/duramendb/duramen/test/poll"
 )
 
@@ -33,15 +34,16 @@ type sharedAlertmanager struct {
 	am *alertmanager.Alertmanager
 }
 
-// startSharedAlertmanager applies the pairs in replace to Duramen's configuration. It shortens the
-// page's wait times.
-func startSharedAlertmanager(t *testing.T, replace ...string) sharedAlertmanager {
+// startSharedAlertmanager shortens the page's wait times.
+func startSharedAlertmanager(t *testing.T) sharedAlertmanager {
 	t.Helper()
 	alertmanager.Binary(t)
 	s := newProcedure(t, sharedAlertmanagerPage, "routing")
-	config := s.config(replace...)
-	am := alertmanager.StartWith(t, s.config("https://chat.example.net/", alertmanager.Receiver+"/",
-		"group_wait: 30s", "group_wait: 0s", "group_interval: 5m", "group_interval: 1s"))
+	config := s.config()
+	routes := s.config("https://chat.example.net/", alertmanager.Receiver+"/",
+		"group_wait: 30s", "group_wait: 0s", "group_interval: 5m", "group_interval: 1s")
+	offline.RequireLoopback(t, routes)
+	am := alertmanager.StartWith(t, routes)
 	overrides := filepath.Join(s.dir, "overrides.yaml")
 	require.NoError(t, os.WriteFile(overrides, []byte(forgingOverrides), 0o600))
 	s.startNode(strings.Replace(config, "http://alertmanager.internal:9093", am.URL, 1) +
@@ -110,21 +112,4 @@ func TestSharedAlertmanagerSeparatesTenants(t *testing.T) {
 	s.requireNotifications(want...)
 	s.resolve("team-a")
 	s.requireNotifications(append(want, "team-a team-a resolved")...)
-}
-
-// Without the tenant label setting, each kind of forgery in the test above works.
-func TestSharedAlertmanagerWithoutTenantLabelAllowsForgery(t *testing.T) {
-	t.Parallel()
-	for tenant, ruleLabels := range map[string]string{
-		"by-rule-label": "tenant: team-a", "by-external-label": "", "by-relabeling": "",
-	} {
-		t.Run(tenant, func(t *testing.T) {
-			t.Parallel()
-			s := startSharedAlertmanager(t, "alertmanager_tenant_label: tenant", "")
-			s.fire(tenant, ruleLabels)
-			s.requireNotifications("team-a team-a firing")
-			s.resolve(tenant)
-			s.requireNotifications("team-a team-a firing", "team-a team-a resolved")
-		})
-	}
 }

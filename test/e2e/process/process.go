@@ -273,8 +273,8 @@ func Tool(name string) (string, error) {
 }
 
 // Duramen returns a Spec for a single Duramen node on a free loopback port, with its data under
-// dir. Self-monitoring is disabled, so that tests can count tenants, series and samples. The flags
-// in args override the defaults.
+// dir. Self-monitoring is disabled, so that tests can count tenants, series and samples. The admin
+// API is enabled, so that they can flush and delete. The flags in args override the defaults.
 func Duramen(binary, dir string, args ...string) (Spec, error) {
 	port, err := FreePort()
 	if err != nil {
@@ -285,7 +285,7 @@ func Duramen(binary, dir string, args ...string) (Spec, error) {
 		Name: "duramen", Binary: binary, Dir: dir, URL: "http://" + address, Ready: "/ready",
 		Args: append([]string{
 			"-data-dir=" + filepath.Join(dir, "data"), "-server.http-listen-address=" + address,
-			"-server.grpc-listen-address=127.0.0.1:0", "-own-metrics.enabled=false",
+			"-server.grpc-listen-address=127.0.0.1:0", "-own-metrics.enabled=false", "-server.enable-admin-api=true",
 		}, args...),
 	}, nil
 }

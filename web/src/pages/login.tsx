@@ -45,7 +45,10 @@ export default function Login() {
     e.preventDefault();
     try {
       if (/[^!-~]/.test(token)) throw new RequestError("The token contains an invalid character.", 400);
-      await fetchJSON("api/v1/whoami", {}, { headers: { Authorization: `Bearer ${token}` } });
+      const headers = { Authorization: `Bearer ${token}` };
+      const identity = await fetchJSON<{ name?: string; user?: string }>("api/v1/whoami", {}, { headers });
+      // A server that requires no token ignores all tokens except the operator token.
+      if (!identity.name && !identity.user) throw new RequestError("unknown token", 401);
       storeToken(token, remember);
       leaveLogin();
     } catch (err) {
@@ -66,7 +69,7 @@ export default function Login() {
       <p class="dim">
         {issuers.length
           ? "Or enter a token."
-          : "This server requires a token. Your Duramen operator can create one with duramenctl token."}
+          : "Enter a token. If you operate this server, run duramenctl token show operator on its machine."}
       </p>
       {/* Password managers store a password together with a user name. */}
       <input hidden autocomplete="username" value="token" readOnly />
