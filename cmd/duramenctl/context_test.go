@@ -64,7 +64,7 @@ func TestContextsAndTheirOverrides(t *testing.T) {
 		{"", "alerts -token-file=", ""},
 		{"", "alerts -token-file= -url=" + b, "b,,"},
 		{"", "rules backfill -bucket=. -from=-2d node up", ""},
-		{"", "rules backfill -bucket=. -from=-2d node up -context=a", "a,anonymous,secret-a"},
+		{"", "rules backfill -bucket=. -from=-2d node up -context=a", "a,shop,secret-a"},
 		{"", "plan shop", ""},
 		{"", "alerts -context=", ""},
 		{"", "context use typo", ""},

@@ -45,8 +45,9 @@ type uploadFlags struct {
 func (s *uploadFlags) registerFlags(f *flag.FlagSet) {
 	s.bucket.RegisterBucket(f)
 	s.labels = map[string]string{}
-	f.StringVar(&s.server.Tenant, "tenant", "anonymous",
-		"Tenant to upload the blocks for. For a single node, use its tenancy.default-tenant.")
+	s.server.RegisterTenant(f,
+		"Tenant `ID` to upload the blocks for. If empty, the server at -url selects it. Without a server, it is\n"+
+			"\"anonymous\" if there is no other tenant.")
 	f.Func("external-label", "External label to add to every series, as `name=value`. May be repeated.", s.addLabel)
 	s.server.RegisterURL(f, "",
 		"Base URL of a Duramen server that uses this bucket. If set, the command waits until the\nserver returns a "+
@@ -129,7 +130,12 @@ func (s *uploadFlags) run(ctx context.Context, env cli.Env, dirs []string) error
 			return err
 		}
 	}
-	return s.bucket.WithBucket(ctx, env, func(b *target.Bucket) error { return s.upload(ctx, b, dirs) })
+	return s.bucket.WithBucket(ctx, env, func(b *target.Bucket) error {
+		if err := b.SelectTenant(ctx, &s.server); err != nil {
+			return err
+		}
+		return s.upload(ctx, b, dirs)
+	})
 }
 
 func (s *uploadFlags) upload(ctx context.Context, b *target.Bucket, dirs []string) error {

@@ -66,8 +66,8 @@ duramenctl rules backfill -bucket=./data/bucket -from=2026-07-01 -to=2026-07-15 
 		Flags: func(f *flag.FlagSet) {
 			bucket.RegisterBucket(f)
 			server.RegisterURL(f, cli.DefaultURL, "Base URL of a Duramen server that uses this bucket.")
-			f.StringVar(&server.Tenant, "tenant", "anonymous",
-				"Tenant ID. For a single node, use its tenancy.default-tenant.")
+			server.RegisterTenant(f,
+				"Tenant `ID`. If empty, the server uses the only tenant of the token, or its default tenant.")
 			f.StringVar(&from, "from", "", "Start `time` of the backfill, such as -30d or 2026-07-01.")
 			f.StringVar(&to, "to", "-5m",
 				"End `time` of the backfill (exclusive). The ruler evaluates the remaining time.")
@@ -87,6 +87,9 @@ duramenctl rules backfill -bucket=./data/bucket -from=2026-07-01 -to=2026-07-15 
 			}
 
 			return bucket.WithBucket(ctx, env, func(b *target.Bucket) error {
+				if err := b.SelectTenant(ctx, &server); err != nil {
+					return err
+				}
 				p := &backfiller{server: &server, only: args[2:]}
 				if err := p.load(ctx, args[0], args[1]); err != nil {
 					return err

@@ -274,7 +274,11 @@ func NoBucketError(name string) error {
 
 // CheckWritableTenant validates the -tenant flag of a command that adds samples to a bucket. Like the
 // server, it rejects the reserved tenant, because alerts and bills depend on the data of that tenant.
+// An empty ID is valid, because Bucket.SelectTenant replaces it.
 func CheckWritableTenant(id string) error {
+	if id == "" {
+		return nil
+	}
 	if id == tenant.System {
 		return cli.Usagef("-tenant: %q is reserved for Duramen's own metrics", id)
 	}

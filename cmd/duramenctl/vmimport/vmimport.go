@@ -40,6 +40,7 @@ const uploadDelay = 4 * time.Hour
 
 // importer holds the flags and the state of one run of the command.
 type importer struct {
+	to                        cli.Server // has only the tenant of the flag
 	bucketFlags               target.Flags
 	source                    cli.Server // The URL can also be the path of a file.
 	tenant, match, start, end string
@@ -69,7 +70,8 @@ func (im *importer) command() cli.Command {
 			im.source.URLFlag = "from"
 			im.source.RegisterConnection(f, "",
 				"Base URL of VictoriaMetrics, or a file with the output of its export API.")
-			f.StringVar(&im.tenant, "tenant", "anonymous", "Tenant to import the samples for.")
+			im.to.RegisterTenant(f,
+				"Tenant `ID` to import the samples for. The default is \"anonymous\" if there is no other tenant.")
 			f.StringVar(&im.match, "match", "", "Series `selector` for a URL. The default selects all series.")
 			f.StringVar(&im.start, "start", "", "Start `time`, such as 2026-01-01 or -30d.")
 			f.StringVar(&im.end, "end", "now", "End `time` (exclusive).")
@@ -84,7 +86,7 @@ func (im *importer) run(ctx context.Context, env cli.Env, args []string) error {
 	isURL := strings.Contains(im.source.URL, "://")
 	start, startErr := cli.ParseTime(im.start, im.now)
 	end, endErr := cli.ParseTime(im.end, im.now)
-	switch err := cmp.Or(startErr, endErr, target.CheckWritableTenant(im.tenant)); {
+	switch err := cmp.Or(startErr, endErr, target.CheckWritableTenant(im.to.Tenant)); {
 	case len(args) > 0 || im.source.URL == "" || im.start == "":
 		return cli.Usagef("expected -from and -start, and no arguments")
 	case err != nil:
@@ -96,6 +98,11 @@ func (im *importer) run(ctx context.Context, env cli.Env, args []string) error {
 	}
 
 	return im.bucketFlags.WithBucket(ctx, env, func(b *target.Bucket) error {
+		if err := b.SelectTenant(ctx, &im.to); err != nil {
+			return err
+		}
+		im.tenant = im.to.Tenant
+
 		m, err := b.Manifests.Current(ctx, im.tenant)
 		if err == nil {
 			m, err = m.WithSources(ctx, b, nil)

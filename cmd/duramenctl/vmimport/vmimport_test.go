@@ -243,7 +243,7 @@ func TestImportSkipsOnlyTheSameImport(t *testing.T) {
 		{[]string{"-token-file=" + secret}, 3},
 		{[]string{"-basic-auth.username=a", "-basic-auth.password-file=" + secret}, 3},
 	} {
-		f.run(cli.ExitOK, append([]string{"-from=" + url}, c.args...)...)
+		f.run(cli.ExitOK, append([]string{"-from=" + url, "-tenant=anonymous"}, c.args...)...)
 		require.Equal(t, c.requests, requests.Swap(0), c.args)
 	}
 	require.ElementsMatch(t, []string{
