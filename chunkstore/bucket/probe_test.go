@@ -4,13 +4,13 @@ import (
 	"bytes"
 	"context"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/bucket/buckettest"
+	"github.com/duramendb/duramen/test/faketime"
 	"github.com/duramendb/duramen/test/faultbucket"
 )
 
@@ -52,7 +52,7 @@ func (b checkThenWrite) PutIfAbsent(ctx context.Context, key string, data []byte
 }
 
 func TestProbeDetectsConditionalPutThatIsNotAtomic(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		inner := bucket.NewInMemory()
 		require.ErrorIs(t, bucket.Probe(t.Context(), checkThenWrite{inner}), bucket.ErrUnconditional)
 		require.Empty(t, buckettest.Keys(t, inner, "", true))

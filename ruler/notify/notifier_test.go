@@ -190,7 +190,7 @@ func resolved(name string) *rules.Alert {
 }
 
 func TestEveryAddressGetsEveryAlert(t *testing.T) {
-	withTestEnv(t, "http://127.0.0.1:9093/am/, https://me:hunter2@am.localhost:9094", func(t *testing.T, w *testEnv) {
+	withTestEnv(t, "http://127.0.0.1:9093/am/, https://me:hunter2@a.localhost:9094", func(t *testing.T, w *testEnv) {
 		w.addresses = []string{"127.0.0.2", "127.0.0.3"}
 		w.Notify("a", `up{job="x"} == 0`, firing("Down"))
 		got := w.takeReceived()
@@ -199,10 +199,10 @@ func TestEveryAddressGetsEveryAlert(t *testing.T) {
 		ends := time.Now().Add(4 * time.Minute).UTC()
 		require.Equal(t, []received{
 			{0, "127.0.0.1", "127.0.0.1:9093", "a", "", "/am/api/v2/alerts", "Down", ends, linked},
-			{0, "127.0.0.2 am.localhost", "am.localhost:9094", "a", "me:hunter2", "/api/v2/alerts", "Down", ends, linked},
-			{0, "127.0.0.3 am.localhost", "am.localhost:9094", "a", "me:hunter2", "/api/v2/alerts", "Down", ends, linked},
+			{0, "127.0.0.2 a.localhost", "a.localhost:9094", "a", "me:hunter2", "/api/v2/alerts", "Down", ends, linked},
+			{0, "127.0.0.3 a.localhost", "a.localhost:9094", "a", "me:hunter2", "/api/v2/alerts", "Down", ends, linked},
 		}, got)
-		require.Equal(t, []string{"http://127.0.0.1:9093", "https://am.localhost:9094"}, w.Alertmanagers("a"))
+		require.Equal(t, []string{"http://127.0.0.1:9093", "https://a.localhost:9094"}, w.Alertmanagers("a"))
 		require.EqualValues(t, 3, w.metric("notifications_sent_total"))
 
 		w.Notify("own", "up", firing("Down"))

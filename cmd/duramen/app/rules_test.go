@@ -93,7 +93,8 @@ func TestSingleNodeLoadsRuleFilesAndBuiltInAlerts(t *testing.T) {
 	require.Contains(t, own.body, "DuramenRuleEvaluationLagging")
 	require.Contains(t, own.body, `/docs/operations/runbooks.md#duramenruleevaluationlagging"`)
 
-	_, err := Parse([]string{"-ruler.rule-files=" + file, "-memberlist.join=localhost:7946", "-bucket.filesystem.directory=b"},
+	_, err := Parse(
+		[]string{"-ruler.rule-files=" + file, "-memberlist.join=localhost", "-bucket.filesystem.directory=b"},
 		nil)
 	require.ErrorContains(t, err, "ruler.rule_files")
 }
