@@ -34,11 +34,12 @@ func trusting(ca *certtest.Authority) func(*Config) {
 
 func TestVirtualHosts(t *testing.T) {
 	t.Parallel()
-	s := startServer(t, "--virtual-domain", "s3.test")
+	s := startServer(t, "--virtual-domain", "s3.localhost")
 	name := s.NewBucket(t)
 	cfg := s.config()
-	cfg.BucketName, cfg.Endpoint, cfg.Lookup = name, "s3.test", "virtual"
+	cfg.BucketName, cfg.Endpoint, cfg.Lookup = name, "s3.localhost", "virtual"
 	b := openBucket(t, cfg)
+	b.transport.Proxy = nil
 	dial := b.transport.DialContext
 	var dialed string
 	b.transport.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
@@ -49,5 +50,5 @@ func TestVirtualHosts(t *testing.T) {
 	require.Equal(t, "content", buckettest.Get(t, b, "t/object"))
 	require.Equal(t, []string{"t/object"}, buckettest.Keys(t, b, "t/", false))
 	require.NoError(t, b.Delete(t.Context(), "t/object"))
-	require.Equal(t, name+".s3.test:80", dialed)
+	require.Equal(t, name+".s3.localhost:80", dialed)
 }

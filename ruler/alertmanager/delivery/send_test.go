@@ -103,7 +103,7 @@ func TestPayloadsEqualUpstream(t *testing.T) {
 			require.Zero(t, s.send(t, m))
 			got := received()
 
-			text := strings.ReplaceAll(s.configuration(c[0], settings), "example.com", "127.0.0.1")
+			text := strings.ReplaceAll(s.configuration(c[0], settings), serverName, "127.0.0.1")
 			upstream, err := config.Load(text)
 			require.NoError(t, err)
 			tmpl, err := template.FromGlobs(nil)

@@ -103,6 +103,9 @@ remote_write:
 	awaitOutput(`job="duramen"} => 1`, promtool, "query", "--http.config.file="+httpConfig, "instant",
 		"--header=X-Scope-OrgID=b", server.URL+"/prometheus", "up")
 
+	// Without a token of its own, duramenctl has only the access of a user who can read the operator token.
+	awaitOutput(`job="duramen"`, ctl, "query", "-url", server.URL, "-tenant", "b", "up")
+	require.NoError(t, os.Remove(filepath.Join(server.Dir, "data", auth.OperatorTokenFile)))
 	for want, args := range map[string][]string{
 		"missing token":               {"-tenant", "a"},
 		`lacks the permission "read"`: {"-token-file", "writer-a"},

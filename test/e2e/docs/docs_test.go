@@ -197,6 +197,7 @@ func (w *environment) run(t *testing.T, at, text string) string {
 		text = strings.ReplaceAll(text, "go run ./cmd/"+tool+" ", tool+" ")
 		text = strings.ReplaceAll(text, "bin/"+tool+" ", tool+" ")
 	}
+	text = strings.ReplaceAll(text, "https://chat.example.net", "https://127.0.0.1:1")
 	offline.RequireLoopback(t, text)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()

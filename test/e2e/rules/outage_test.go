@@ -153,7 +153,11 @@ func runOutage(t *testing.T, members []cluster.Member, writeTo int, killed []int
 	want, got, served := startAlertRecorder(t), startAlertRecorder(t), startTarget(t)
 	all, err := cluster.New(cluster.Config{
 		Binary: binary, Dir: t.TempDir(), Members: members,
-		Args: []string{"-ruler.alertmanager-urls=" + got.URL, "-own-metrics.enabled=false"},
+		Args: []string{
+			"-ruler.alertmanager-urls=" + got.URL, "-own-metrics.enabled=false",
+			// Only the alerts of the default tenant have the same labels as in Prometheus.
+			"-tenancy.default-tenant=" + tenantID, "-tenancy.header-required=false",
+		},
 	})
 	require.NoError(t, err)
 	t.Cleanup(func() {

@@ -81,3 +81,24 @@ func TestLogin(t *testing.T) {
 	setToken(auth.NewToken())
 	p.awaitText("Your token has expired or was revoked.")
 }
+
+func TestOperatorLogsInToServerWithoutTokens(t *testing.T) {
+	dir := t.TempDir()
+	node := processtest.Duramen(t, duramenBinary, dir, "-server.enable-admin-api=auto")
+	token, err := auth.ReadToken(filepath.Join(dir, "data", auth.OperatorTokenFile))
+	require.NoError(t, err)
+
+	// A 403 would fail the test, so the pages must work without the admin API.
+	var p *tab
+	for _, path := range []string{"/", "/alerts", "/cardinality", "/activity", "/storage", "/cluster", "/tenants"} {
+		p = open(t, node.URL, path, desktop)
+		p.await("the login button", `all("button", "Log in").length`)
+	}
+	eval[any](p, `all("button", "Log in")[0].click() ?? null`)
+	for _, attempt := range [][2]string{{"dmn_wrong", "Login failed: unknown token"}, {token, "local operator"}} {
+		p.await("the login form", `all(".login input[type=password]").length`)
+		eval[any](p, `all(".login input[type=password]")[0].select() ?? null`)
+		p.enter(attempt[0])
+		p.awaitText(attempt[1])
+	}
+}

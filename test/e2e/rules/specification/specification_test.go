@@ -40,7 +40,11 @@ const tenantID, externalURL = "team-a", "http://duramen.example"
 
 // settings returns the flags for a server that sends its alerts to am.
 func settings(am *alertmanager) []string {
-	return []string{"-ruler.alertmanager-urls=" + am.URL, "-ruler.external-url=" + externalURL}
+	return []string{
+		"-ruler.alertmanager-urls=" + am.URL, "-ruler.external-url=" + externalURL,
+		// Only the alerts of the default tenant have no tenant label, as the specification requires.
+		"-tenancy.default-tenant=" + tenantID, "-tenancy.header-required=false",
+	}
 }
 
 // TestOneProcess runs the scenario against a single process, without any tolerance for takeovers.
