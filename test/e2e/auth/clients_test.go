@@ -105,7 +105,7 @@ remote_write:
 
 	// Without a token of its own, duramenctl has only the access of a user who can read the operator token.
 	awaitOutput(`job="duramen"`, ctl, "query", "-url", server.URL, "-tenant", "b", "up")
-	require.NoError(t, os.Remove(filepath.Join(server.Dir, "data", auth.OperatorTokenFile)))
+	require.NoError(t, os.Remove(filepath.Join(server.Dir, "data", "operator-token")))
 	for want, args := range map[string][]string{
 		"missing token":               {"-tenant", "a"},
 		`lacks the permission "read"`: {"-token-file", "writer-a"},
