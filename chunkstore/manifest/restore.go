@@ -100,6 +100,7 @@ func (o *Owner) buildRestored(tenantID string, version uint64, m Manifest) (*Man
 	slices.SortFunc(m.Blocks, compareBlocks)
 	slices.SortFunc(m.Lost, compareLost)
 	m.Lost = slices.CompactFunc(m.Lost, func(a, b LostRange) bool { return compareLost(a, b) == 0 })
+	m.trackImports()
 	m.normalize()
 	return &m, m.validate()
 }

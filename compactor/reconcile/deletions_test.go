@@ -112,6 +112,7 @@ func TestNewManifestKeepsDeletionsAndLostRanges(t *testing.T) {
 				require.Subset(t, listed(m), ids(1, 2, 3, 4, 5))
 				require.Equal(t, ids(1, 2, 3), m.PendingBlocks(kept))
 				require.Len(t, m.Deletions, 1)
+				require.Equal(t, 12*hour, m.ImportedUntil)
 				require.Equal(t, []manifest.LostRange{lost}, m.Lost)
 				require.Greater(t, f.deleteSeries(), cancelled)
 			})
