@@ -374,5 +374,5 @@ func TestRebuildRejectsBucketOfNewerRelease(t *testing.T) {
 	put(t, dir, "~duramen/identity.json", []byte(`{"id":"ABC","format_level":1000}`))
 	code, _, stderr := runManifest(t, "rebuild", "-bucket="+dir, "-force", "-accept-lost-tombstones", "a")
 	require.Equal(t, cli.ExitFailed, code)
-	require.Contains(t, stderr, "finalized at format level 1000")
+	require.Contains(t, stderr, "has format level 1000")
 }

@@ -129,7 +129,7 @@ func TestCopyRejectsBucketOfNewerRelease(t *testing.T) {
 	for from, to := range map[string]string{current: newer, newer: current} {
 		code, _, errs := invoke(t, "-from="+from, "-to="+to)
 		require.Equal(t, cli.ExitFailed, code, errs)
-		require.Contains(t, errs, "finalized at format level 1000")
+		require.Contains(t, errs, "has format level 1000")
 	}
 }
 

@@ -81,6 +81,8 @@ func (c *fakeManifest) Current(context.Context, string) (*manifest.Manifest, err
 
 func (*fakeManifest) NewestVersion(string) uint64 { return 0 }
 
+func (*fakeManifest) Summary(string) *manifest.Manifest { return nil }
+
 func (c *fakeManifest) Refresh(ctx context.Context, tenantID string) (*manifest.Manifest, error) {
 	return c.Current(ctx, tenantID)
 }

@@ -114,10 +114,10 @@ type ledger struct {
 	retentions []retention // The first match applies. The last entry matches every series.
 }
 
-// add records samples. Deletions also apply to samples that ingesters receive later, but not to a backfill.
-func (l *ledger) add(points []point, backfill bool) {
+// add records samples. Earlier deletions apply only if the samples are not new, such as those of a late block.
+func (l *ledger) add(points []point, isNew bool) {
 	for _, p := range points {
-		if _, known := l.exempt[p]; backfill {
+		if _, known := l.exempt[p]; isNew {
 			l.exempt[p] = l.lastID
 		} else if !known {
 			l.exempt[p] = 0

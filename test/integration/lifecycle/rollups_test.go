@@ -155,8 +155,7 @@ func (e *rollupEnv) encode(samples []chunks.Sample) (encoded []blockgen.Chunk) {
 // backfill adds a block like duramenctl does. It often targets the latest change, such as a deletion.
 func (e *rollupEnv) backfill() {
 	from := min(oneOf(e, e.randomTime(), e.changed), e.w.nowMs()-day)
-	// Queries read the last 11 hours only from ingesters.
-	e.addBlock(manifest.UploadWriter, from, min(from+oneOf(e, 1, 2, 2*hour, day, 2*day), e.w.nowMs()-12*hour))
+	e.addBlock(manifest.UploadWriter, from, min(from+oneOf(e, 1, 2, 2*hour, day, 2*day), e.w.nowMs()))
 	e.changed = from
 }
 
@@ -185,7 +184,7 @@ func (e *rollupEnv) push(from int64) {
 	}
 	require.NoError(e.w.t, e.w.send(&b, &r))
 	require.Empty(e.w.t, r.Rejected)
-	e.ledger.add(points, false)
+	e.ledger.add(points, true)
 	e.changed, e.oldestPushed = from, min(e.oldestPushed, from)
 	e.w.logStep("push an hour from %s", formatTime(from))
 }
@@ -203,7 +202,7 @@ func (e *rollupEnv) replaceDay() {
 	from := e.randomTime() / day * day
 	e.delete(from, from+day-1, false)
 	e.check()
-	e.addBlock(manifest.UploadWriter, from, min(from+day, e.w.nowMs()-12*hour))
+	e.addBlock(manifest.UploadWriter, from, min(from+day, e.w.nowMs()))
 	e.check()
 	e.compact()
 }
