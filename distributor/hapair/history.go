@@ -39,7 +39,7 @@ func (h history) last() term {
 func (h history) apply(c claim, now time.Time, floor int64, timeout time.Duration) history {
 	floor = max(floor, h.Floor)
 	for i, r := range c.Runs {
-		for next := len(h.Terms) - 1; next >= 0; next-- { // A new term shifts only the later indexes.
+		for next := range slices.Backward(h.Terms) { // A new term shifts only the later indexes.
 			h = h.fill(next, c.Replica, r, now, floor, timeout)
 		}
 		h = h.advance(c.Replica, r, c.Elected && i == len(c.Runs)-1, now, floor, timeout)
