@@ -14,6 +14,7 @@ import (
 	"math"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -138,8 +139,8 @@ func (r *Recorder) Record(ctx context.Context, minute time.Time) error {
 	r.minutes.Inc()
 	ctx, cancel := context.WithTimeout(ctx, collectTimeout)
 	defer cancel()
-	deletions := sync.OnceValue(func() map[string]tenantdeletion.Mark { return r.readDeletions(ctx) })
-	lastSizes := sync.OnceValue(func() map[string]float64 { return r.readLastSizes(ctx, minute, deletions()) })
+	deletions := readOnce(func() map[string]tenantdeletion.Mark { return r.readDeletions(ctx) })
+	lastSizes := readOnce(func() map[string]float64 { return r.readLastSizes(ctx, minute, deletions()) })
 
 	// The slices run concurrently, because an unreachable member delays each of them. A failure cancels no other work.
 	var billing, health, attribution errgroup.Group
@@ -159,6 +160,22 @@ func (r *Recorder) Record(ctx context.Context, minute time.Time) error {
 		r.failures.Inc()
 	}
 	return errors.Join(err, billingErr)
+}
+
+// readOnce is like sync.OnceValue, for a function that waits for I/O. Other callers wait on a channel,
+// because a goroutine that waits for a mutex stops the fake clock of the simulation.
+func readOnce[T any](read func() T) func() T {
+	var result T
+	var started atomic.Bool
+	done := make(chan struct{})
+	return func() T {
+		if started.CompareAndSwap(false, true) {
+			result = read()
+			close(done)
+		}
+		<-done
+		return result
+	}
 }
 
 // sample is the value of one series in one minute.
