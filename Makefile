@@ -44,7 +44,7 @@ bin/duramen-race:
 	CGO_ENABLED=1 $(GO) build -race -o $@ ./cmd/duramen
 
 # The linters run go vet.
-GOTEST = $(GO) test -vet=off -timeout 20m -skip '$(DRILLS)' $(TESTFLAGS)
+GOTEST = $(GO) test -vet=off -timeout 20m -skip '$(DRILLS)|$(SLOW)' $(TESTFLAGS)
 
 # IN_PROCESS lists the packages whose tests start no Duramen process. The slowest packages come first,
 # so that no CPU is idle while they finish.
@@ -56,31 +56,42 @@ SMOKE := ./test/e2e ./test/e2e/cluster ./test/e2e/rules ./test/e2e/docs
 # DRILLS matches the tests that simulate hours of monitoring. The suite drills runs them.
 DRILLS := TestFaultDrill|TestRoutineOperationsNotifyNobody|TestWeekWithoutFaults|TestSilenceOfMostTenants
 
-# SERIAL matches the packages that are tested without the race detector, which would make them ten
+# SLOW matches the slowest tests whose feature has another test. The suite slow runs them.
+SLOW := ^($(shell grep -v '^\#' test/suites/slow.txt | paste -s -d '|' -))$$
+
+# SERIAL matches the packages that are never tested with the race detector, which would make them ten
 # times slower. They are either single-threaded, or the tests of their callers run their goroutines
 # under the race detector. The suite membership runs the simulation with the race detector.
 SERIAL := /duramen/(test/(bench|integration|protocolmodel|simulation)|deploy|internal/ingesterapi|distributor/(remotewrite|exposition|influx|otlp|protocost)|internal/(regexcost|samplemerge|structure)|chunkstore/(block|blockcheck|rollup|seriesindex|oracle|tombstone)|compactor/(merge|oracle|plan|repair)|querier/eval|ruler/templates|cmd/duramenctl/(backfill|blocks|compaction|compare|convert|downsampled|manifest|query|repair|rulefile|target|tenants|vmimport)|internal/loadtest/(loadledger|loadplan|procstat|seriesgen|writeclient))(/|$$)
 
-# LARGE matches the concurrent packages whose tests need minutes with the race detector. The suite race
-# runs them with it. `make check` does so only for RACE_SMOKE, which starts all components together.
+# LARGE matches the concurrent packages whose tests need minutes with the race detector. The suites race and
+# raceunits cover all concurrent packages. Before a merge, only RACE_SMOKE runs, which starts all components.
 LARGE      := /duramen/(cmd/duramen/app|querier|querier/engine|ruler|ruler/alertmanager)$$
 RACE_SMOKE := TestThreeNodeCluster|TestOneProcessPerRole|TestDedicatedRuler|TestScrapesDoNotBlockOtherWork
 
-test: build ## run the short tests, and a smoke test with real processes
-	packages=$$($(IN_PROCESS)); $(GOTEST) -count=1 -short $(SMOKE) $$packages
-
-check: build tools lint ## run the linters, the full tests with the race detector, and the end-to-end tests
-	$(GOTEST) $$($(IN_PROCESS) | grep -E '$(SERIAL)|$(LARGE)')
-	CGO_ENABLED=1 $(GOTEST) -race $$($(IN_PROCESS) | grep -v -E '$(SERIAL)|$(LARGE)')
-	CGO_ENABLED=1 $(GOTEST) -race -run '$(RACE_SMOKE)' ./cmd/duramen/app
+test: build $(if $(FULL),tools) ## run the short tests and a smoke test (FULL=1: the full forms, and all end-to-end tests)
+ifdef FULL
+	$(GOTEST) $$($(IN_PROCESS))
 	$(GOTEST) -count=1 -p 2 ./test/e2e/...
+else
+	packages=$$($(IN_PROCESS)); $(GOTEST) -count=1 -short $(SMOKE) $$packages
+endif
 
-# The suites of the same names run these targets, which hold the tests that `make check` omits.
-.PHONY: drills race
+check: lint ## run the linters, the full tests, and a smoke test with the race detector
+	$(MAKE) test FULL=1 racesmoke
+
+# The suites of the same names run the targets after racesmoke, which hold the tests that `make check` omits.
+.PHONY: racesmoke drills slow race raceunits
+racesmoke:
+	CGO_ENABLED=1 $(GOTEST) -race -run '$(RACE_SMOKE)' ./cmd/duramen/app
 drills:
 	$(GOTEST) -skip= -timeout=0 -count=1 -v -run '$(DRILLS)' ./test/simulation ./cmd/duramen/app ./admin/usageseries
+slow:
+	$(GOTEST) -skip= -timeout=0 -count=1 -p 2 -run '$(SLOW)' ./...
 race:
 	CGO_ENABLED=1 $(GOTEST) -timeout=0 -count=1 -race $$($(IN_PROCESS) | grep -E '$(LARGE)')
+raceunits:
+	CGO_ENABLED=1 $(GOTEST) -timeout=0 -count=1 -race $$($(IN_PROCESS) | grep -v -E '$(SERIAL)|$(LARGE)')
 
 SUITES = $(GO) run ./test/suites -only='$(ONLY)' -results='$(RESULTS)' $(if $(SEED),-seed=$(SEED))
 

@@ -28,8 +28,11 @@ jobs:
           path: |
             /go/pkg/mod
             ~/.cache/go-build
-          key: go-${{ hashFiles('go.sum', 'tools/go.sum') }}
-          restore-keys: go-
+          # A cache entry never changes, so each commit needs its own key.
+          key: go-${{ hashFiles('go.sum', 'tools/go.sum') }}-${{ github.sha }}
+          restore-keys: |
+            go-${{ hashFiles('go.sum', 'tools/go.sum') }}-
+            go-
       # `make tools` gets Helm and actionlint through micromamba.
       - uses: mamba-org/setup-micromamba@v2
         with:

@@ -38,6 +38,15 @@ var repeatableSuites = []suite{
 		commands: []string{"make race"},
 	},
 	{
+		name: "raceunits", timeout: 45 * time.Minute, programs: []string{"cc"}, targets: []string{"tools"},
+		commands: []string{"make raceunits"},
+	},
+	{name: "short", timeout: 20 * time.Minute, commands: []string{"make test"}},
+	{
+		name: "slow", timeout: 45 * time.Minute, programs: []string{"chromium"}, targets: []string{"build", "tools"},
+		commands: []string{"make slow"},
+	},
+	{
 		name: "dashboards", timeout: 10 * time.Minute, targets: []string{"build", "tools"},
 		commands: []string{goTest + "-run TestDashboards ./test/e2e/deploy -args -dashboards.usage"},
 	},
