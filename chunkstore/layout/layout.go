@@ -23,6 +23,9 @@ const (
 	blockPart  = "<ulid>"
 )
 
+// GeneratedTokensKey is the key of the credentials file that a new installation has generated.
+const GeneratedTokensKey = "~duramen/generated-credentials.yaml"
+
 // CopyMode defines how a bucket copy treats a kind.
 type CopyMode int
 
@@ -70,8 +73,7 @@ func Kinds() []Kind {
 		{Name: "tenant deletion mark", Pattern: "__markers__/<tenant>/", Copy: Skipped, Outlives: true},
 
 		{Name: "identity", Pattern: "~duramen/identity.json", Copy: Dedicated},
-		// A restored installation must not accept tokens that its operator has replaced since.
-		{Name: "hashes of generated tokens", Pattern: "~duramen/generated-credentials.yaml", Copy: Skipped},
+		{Name: "hashes of generated tokens", Pattern: GeneratedTokensKey, Copy: Dedicated},
 		{Name: "receipt", Pattern: "~duramen/receipts/", Copy: Dedicated},
 		{Name: "time of the last backup", Pattern: "~duramen/last-backup", Copy: Skipped},
 		// A restored bucket must not wait for the disks of the old cluster. Running ingesters write the record back.

@@ -15,6 +15,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/bucket/backend"
 	"github.com/duramendb/duramen/chunkstore/bucket/identity"
+	"github.com/duramendb/duramen/chunkstore/layout"
 	"github.com/duramendb/duramen/internal/datadir"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/internal/httpserver"
@@ -30,7 +31,6 @@ import (
 // so later starts do not depend on the bucket.
 const (
 	generatedFileName = "generated-credentials.yaml"
-	generatedKey      = "~duramen/" + generatedFileName
 	generateTimeout   = time.Minute
 )
 
@@ -62,7 +62,9 @@ func (c *Config) requireAuthentication(host Host, log *slog.Logger) error {
 // selectCredentials sets c.Auth.CredentialsFile if the tokens of an earlier start apply. needsTokens
 // is true if the process must obtain tokens first. selectCredentials reads only local files.
 func (c *Config) selectCredentials() (needsTokens bool, _ error) {
-	if c.Auth.Enabled() || c.Auth.External || httpserver.IsLoopback(c.Server.HTTPListenAddress) {
+	// Generated tokens stay required on loopback, where an operator moves a server to put a TLS proxy before it.
+	generated := fsutil.Exists(c.generatedFile())
+	if c.Auth.Enabled() || c.Auth.External || !generated && httpserver.IsLoopback(c.Server.HTTPListenAddress) {
 		return false, nil
 	}
 	if ok, err := httpserver.AuthenticatesClients(c.Server.WebConfigFile); ok || err != nil {
@@ -70,7 +72,7 @@ func (c *Config) selectCredentials() (needsTokens bool, _ error) {
 	}
 
 	switch {
-	case fsutil.Exists(c.generatedFile()):
+	case generated:
 		c.Auth.CredentialsFile = c.generatedFile()
 		return false, nil
 	case datadir.WasUsed(c.DataDir):
@@ -84,8 +86,9 @@ func (c *Config) selectCredentials() (needsTokens bool, _ error) {
 
 func (c *Config) unauthenticatedError(reason error) error {
 	return fmt.Errorf("server.http_listen_address is %q, so any host could read and write all tenants, and %w; "+
-		"set auth.external to true (-auth.external) if a proxy or the network authenticates the clients, or give "+
-		"the clients tokens and set auth.credentials_file, or listen on 127.0.0.1", c.Server.HTTPListenAddress, reason)
+		"give the clients tokens (duramenctl token create) and set auth.credentials_file, or set auth.external to "+
+		"true (-auth.external) if a proxy or the network authenticates the clients, or listen on 127.0.0.1",
+		c.Server.HTTPListenAddress, reason)
 }
 
 // obtainTokens copies the credentials file of the installation from the bucket to the data directory.
@@ -132,7 +135,7 @@ func (c *Config) generateTokens(ctx context.Context, b bucket.Bucket, log *slog.
 		}
 	}
 	own := auth.CredentialsFile(tokens, c.defaultTenant())
-	putErr := b.PutIfAbsent(ctx, generatedKey, own)
+	putErr := b.PutIfAbsent(ctx, layout.GeneratedTokensKey, own)
 
 	// After any error, the object may exist.
 	stored, err := readGenerated(ctx, b)
@@ -150,7 +153,7 @@ func (c *Config) generateTokens(ctx context.Context, b bucket.Bucket, log *slog.
 }
 
 func readGenerated(ctx context.Context, b bucket.Bucket) ([]byte, error) {
-	body, err := b.Get(ctx, generatedKey)
+	body, err := b.Get(ctx, layout.GeneratedTokensKey)
 	if err != nil {
 		return nil, err
 	}

@@ -62,6 +62,8 @@ func TestNewInstallationGeneratesTokens(t *testing.T) {
 		require.Equal(t, http.StatusOK, statusOf(t, cfg, "POST", "/compactor/delete_tenant", readToken(t, dir, name)))
 	}
 
+	require.Equal(t, http.StatusUnauthorized, statusOf(t, testConfig(dir), "POST", "/api/v1/push", ""), "on loopback")
+
 	// A node with a replaced disk accepts the tokens that the clients have.
 	replaced := testConfig(t.TempDir(), allInterfaces, "-bucket.filesystem.directory="+cfg.bucketDir())
 	require.Equal(t, http.StatusOK, statusOf(t, replaced, "POST", "/api/v1/push", write))

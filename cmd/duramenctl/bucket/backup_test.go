@@ -82,8 +82,8 @@ func TestCopyIncludesEveryKindOfTenantsWithoutBlocks(t *testing.T) {
 			dedicated = append(dedicated, kind.Name)
 		}
 	}
-	require.Equal(t, []string{"block", "manifest", "rules", "identity", "receipt"}, dedicated,
-		"a kind has no copy procedure")
+	require.Equal(t, []string{"block", "manifest", "rules", "identity", "hashes of generated tokens", "receipt"},
+		dedicated, "a kind has no copy procedure")
 	want := contents(t, src)
 	setRules(t, src, "g")
 

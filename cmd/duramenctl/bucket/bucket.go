@@ -286,12 +286,21 @@ func (c *copyRun) copyTenants(ctx context.Context, tenants []string) error {
 	return cli.CheckFailed(errors.Join(problems...))
 }
 
-// markComplete copies the given receipts and the identity.
+// markComplete copies the given receipts, the hashes of generated tokens and the identity.
 func (c *copyRun) markComplete(ctx context.Context, receipts []string) error {
 	for _, name := range receipts {
 		if err := receipt.Put(ctx, c.dst, name); err != nil {
 			return fmt.Errorf("%w (run the command again to resume)", err)
 		}
+	}
+
+	// A server that finds an identity without the hashes assumes that its clients have no tokens.
+	hashes, err := bucket.ReadConfirmed(ctx, c.src, layout.GeneratedTokensKey, 1<<20)
+	if err == nil {
+		err = c.dst.PutIfAbsent(ctx, layout.GeneratedTokensKey, hashes)
+	}
+	if err != nil && !errors.Is(err, bucket.ErrNotFound) && !errors.Is(err, bucket.ErrExists) {
+		return fmt.Errorf("copy the hashes of the generated tokens: %w (run the command again to resume)", err)
 	}
 
 	from, to, err := identity.Copy(ctx, c.src, c.dst)

@@ -16,6 +16,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/block"
 	objects "github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/bucket/identity"
+	"github.com/duramendb/duramen/chunkstore/layout"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 )
@@ -103,6 +104,7 @@ func TestNewIdentity(t *testing.T) {
 	require.NoError(t, err)
 	id, err := identity.Create(t.Context(), source, 1, time.Now())
 	require.NoError(t, err)
+	require.NoError(t, source.PutIfAbsent(t.Context(), layout.GeneratedTokensKey, []byte("hashes")))
 	require.NoError(t, source.Close())
 	for dir, args := range map[string][]string{same: nil, other: {"-new-identity"}} {
 		code, _, errs := invoke(t, append(args, "-from="+from, "-to="+dir)...)
@@ -112,6 +114,7 @@ func TestNewIdentity(t *testing.T) {
 		found, err := identity.Find(t.Context(), copied)
 		require.NoError(t, err)
 		require.Equal(t, args == nil, found == id)
+		require.Equal(t, args == nil, contents(t, copied)[layout.GeneratedTokensKey] == "hashes")
 		require.NoError(t, copied.Close())
 	}
 }
