@@ -20,8 +20,10 @@ const (
 	Value = "delta"
 )
 
-// ErrFound means that a function for cumulative counters has selected a series of deltas.
-var ErrFound = errors.New("a function for cumulative counters has selected deltas")
+// ErrFound means that a function for cumulative counters has selected a series of deltas. Users see it only for a
+// subquery, which Rewrite cannot replace.
+var ErrFound = errors.New("a subquery repeats or skips deltas; apply rate, irate, increase or resets to a range " +
+	"selector such as [5m] instead")
 
 // Is reports whether lset belongs to a series of deltas.
 func Is(lset labels.Labels) bool { return lset.Get(Label) == Value }

@@ -64,7 +64,7 @@ func nextAttempt(a *attempt, f failure) (*attempt, restartReason, error) {
 		reason = restartRollupUnreadable
 	case rawReason != "":
 		reason = restartRollupValues
-	case a.RejectsDeltas && (fallback == array.ReasonDeltas || errors.Is(cause, delta.ErrFound)):
+	case a.RejectsDeltas && !a.sumsDeltas && (fallback == array.ReasonDeltas || errors.Is(cause, delta.ErrFound)):
 		reason, next.sumsDeltas = restartForDeltas, true
 	case a.IgnoresStartTimestamps && errors.Is(cause, samplemerge.ErrStartTimestamps):
 		reason, next.fallback = restartWithoutArrays, array.ReasonStartTimestamps

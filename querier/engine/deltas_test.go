@@ -16,6 +16,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/delta"
+	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/querytest"
 )
@@ -68,7 +69,6 @@ func TestCounterFunctionsSumDeltas(t *testing.T) {
 		"rate(d_total[5m]) + timestamp(c_total) * 0":              2,
 		`sum(rate({__name__=~"c_total|d_total"}[5m]))`:            3,
 		"topk(scalar(max(rate(d_total[5m]))), rate(d_total[2m]))": 2,
-		"rate(d_total[5m:1m])":                                    0,
 		`rate({"d_total", __temporality__="delta"}[5m]) unless h`: 2,
 		"sum_over_time(d_total[5m])":                              600,
 	} {
@@ -95,6 +95,10 @@ func TestCounterFunctionsSumDeltas(t *testing.T) {
 	got, _, err := e.QueryRule(t.Context(), "owner", []string{"a", "b"}, "sum(rate(d_total[5m]))", now)
 	require.NoError(t, err)
 	require.InDelta(t, 4, got[0].F, 1e-9, "several tenants")
+
+	_, _, err = e.QueryRule(t.Context(), "owner", []string{"a"}, "rate(d_total[5m:1m])", now)
+	require.ErrorContains(t, err, "a subquery repeats or skips deltas")
+	require.NotEqual(t, errkind.Internal, errkind.Of(err))
 }
 
 func TestDeltasUsePiecesAndResultCache(t *testing.T) {

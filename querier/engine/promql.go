@@ -144,7 +144,7 @@ func (r *retryingQuery) Exec(ctx context.Context) *promql.Result {
 	rewritten := false
 	err = r.state.Retry(ctx, mint, nil, func() (err error) {
 		a := r.state.attempt
-		if a.RejectsDeltas = !a.sumsDeltas; a.sumsDeltas && !rewritten {
+		if a.RejectsDeltas = true; a.sumsDeltas && !rewritten {
 			if estimate, err = r.rewriteForDeltas(); err != nil {
 				return err
 			}

@@ -171,7 +171,7 @@ func TestMemoryIsAccounted(t *testing.T) {
 		check(testQuery{text: text, start: begin, end: begin + hour, step: 2000}, floats)
 	}
 	for _, text := range []string{
-		"rate(native[5m])", "sum by (pod) (native)", "sum(sum by (pod) (rate(native[5m])))", "rate(native[5m:1m])",
+		"rate(native[5m])", "sum by (pod) (native)", "sum(sum by (pod) (rate(native[5m])))", "delta(native[5m:1m])",
 	} {
 		check(testQuery{text: text, start: begin + hour, end: begin + 2*hour, step: 2000}, native)
 	}

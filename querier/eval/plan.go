@@ -154,7 +154,7 @@ func (p *planner) planOperator(n *node, inSubquery bool) {
 		n.operator, n.histograms = planAggregation(e), array.IsAggregation(e.Op)
 		n.sparse = array.IsAggregation(e.Op)
 	case *parser.Call:
-		if needsDropFlags(e) {
+		if needsDropFlags(e) || mayMisreadDeltas(e) {
 			return
 		}
 		n.operator, n.histograms = planCall(e, g)
