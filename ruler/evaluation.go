@@ -264,7 +264,8 @@ func (e *evaluation) query(ctx context.Context, expr string, at time.Time) (prom
 	defer cancel()
 	result, gaps, err := e.store.QueryRule(ctx, e.tenant, e.sources, expr, at)
 	// A stored result is permanent, and a later query would return it without the warning.
-	if _, records := e.task.rule.(*rules.RecordingRule); records && err == nil {
+	if _, records := e.task.rule.(*rules.RecordingRule); records && err == nil &&
+		e.now().Sub(e.evalTime) < maxRecordingWait {
 		if i := slices.IndexFunc(gaps, incomplete.IsTemporary); i >= 0 {
 			return nil, errkind.New(errkind.Unavailable, "the result is not recorded: %s", gaps[i])
 		}

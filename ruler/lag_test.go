@@ -44,7 +44,7 @@ func (w *testEnv) recordedAfter(name string, after time.Duration) (values []floa
 }
 
 func TestRecordingRulesWaitForLaggingClient(t *testing.T) {
-	for lag, want := range map[time.Duration]float64{2 * time.Minute: 6, 4 * time.Minute: 6, 6 * time.Minute: 0} {
+	for lag, want := range map[time.Duration]float64{time.Minute: 6, 2 * time.Minute: 6, 5 * time.Minute: 0} {
 		faketime.Test(t, func(t *testing.T) {
 			w := newTestEnv(t)
 			group := outageGroups(w)[0]
@@ -59,6 +59,7 @@ func TestRecordingRulesWaitForLaggingClient(t *testing.T) {
 			for _, v := range values {
 				require.Equal(t, want, v, lag)
 			}
+			require.NotEmpty(t, w.recordedAfter("client:samples", 10*time.Minute), "an instant query finds the series")
 			require.NotEmpty(t, w.recordedAfter("ALERTS", 13*time.Minute+30*time.Second), "alerting rules continue")
 			require.Empty(t, w.firingSpans("DuramenRulesNotEvaluated"))
 			require.False(t, m.ruler.Groups(testTenant)[0].Outdated)
@@ -72,19 +73,27 @@ func TestRecordingRulesRetryDuringTemporaryGap(t *testing.T) {
 		w.gaps = map[string][]string{
 			"vector(1)": {incomplete.Temporary("of a test").Error()},
 			"vector(2)": {incomplete.Warning("samples", "of data loss").Error()},
+			"vector(3)": {incomplete.Temporary("of a long outage").Error()},
 		}
 		group := outageGroups(w)[0]
-		group.Rules = []rulefmt.Rule{{Record: "temporary", Expr: "vector(1)"}, {Record: "permanent", Expr: "vector(2)"}}
+		group.Rules = []rulefmt.Rule{
+			{Record: "temporary", Expr: "vector(1)"},
+			{Record: "permanent", Expr: "vector(2)"},
+			{Record: "long", Expr: "vector(3)"},
+		}
 		w.define(group)
 		w.startMember("a", w.dir())
-		w.sleep(3 * time.Minute)
+		w.sleep(2 * time.Minute)
 		require.Empty(t, w.recordedAfter("temporary", -time.Hour))
 		require.NotEmpty(t, w.recordedAfter("permanent", -time.Hour))
 
 		w.mu.Lock()
-		w.gaps = nil
+		delete(w.gaps, "vector(1)")
 		w.mu.Unlock()
 		w.sleep(time.Minute)
 		require.Len(t, w.recordedAfter("temporary", -time.Hour), len(w.recordedAfter("permanent", -time.Hour)))
+
+		w.sleep(12 * time.Minute)
+		require.NotEmpty(t, w.recordedAfter("long", 10*time.Minute), "alerts must not lose their input")
 	})
 }

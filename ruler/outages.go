@@ -17,6 +17,9 @@ const (
 	// after a write outage. It is 30 seconds less than the total allowed wait, which leaves time
 	// for rules that also need the results of other rule groups.
 	maxIngestionWait = writestatus.MaxWait - 30*time.Second
+	// maxRecordingWait limits how long a recording rule waits for late or incomplete data. With the default
+	// interval and query offset, its previous result then stays within the lookback of instant queries and alerts.
+	maxRecordingWait = 150 * time.Second
 
 	// minRetryWait and maxRetryWait bound how long rules wait after a write outage for remote-write
 	// clients to send their first retry. Within these bounds, the wait equals the duration of the
@@ -125,7 +128,7 @@ func (o *outageTracker) check(tenantID string, evalTime, queryTime, now time.Tim
 // lags reports whether a client of the tenant is sending samples, but has not reached queryTime yet. Only
 // recording rules wait for such a client, because their results are permanent.
 func (o *outageTracker) lags(tenantID string, evalTime, queryTime, now time.Time) bool {
-	if tenantID == o.exemptTenant || now.Sub(evalTime) >= maxIngestionWait {
+	if tenantID == o.exemptTenant || now.Sub(evalTime) >= maxRecordingWait {
 		return false
 	}
 	o.mu.RLock()

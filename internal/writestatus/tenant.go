@@ -16,8 +16,8 @@ const (
 	// previous period. Every active client should appear in it, because each remote-write shard of
 	// Prometheus sends at least every 5 seconds.
 	window = 10_000
-	// minLag is the age of its newest sample from which a request shows a lagging client.
-	minLag = 30_000
+	// A request shows a lagging client if the age of its newest sample is between minLag and maxLag.
+	minLag, maxLag = 30_000, 190_000
 )
 
 // Tenant is the write status of one tenant. Times are milliseconds since the Unix epoch, and 0 means
@@ -34,7 +34,7 @@ type Tenant struct {
 	// time order, so it is the minimum, over recent requests, of the newest timestamp in the request.
 	// It is 0 if there was no recent request.
 	DeliveredUpTo int64 `json:"delivered_up_to,omitempty"`
-	// LaggingAt is like DeliveredUpTo, but only for the requests that were between minLag and MaxWait late.
+	// LaggingAt is like DeliveredUpTo, but only for the requests that were between minLag and maxLag late.
 	// Waiting for a client with a longer lag would make recorded series disappear from instant queries.
 	LaggingAt int64 `json:"lagging_at,omitempty"`
 }
@@ -66,7 +66,7 @@ func (t *Tracker) Accepted(now time.Time, newest int64) {
 	}
 	t.rotate(ms)
 	t.current.upTo = earliest(t.current.upTo, newest)
-	if lag := ms - newest; lag > minLag && lag < MaxWait.Milliseconds() {
+	if lag := ms - newest; lag > minLag && lag < maxLag {
 		t.current.laggingAt = earliest(t.current.laggingAt, newest)
 	}
 }
