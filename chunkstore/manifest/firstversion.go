@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
-	"strings"
 	"time"
 
 	"github.com/oklog/ulid/v2"
@@ -28,12 +27,15 @@ const servedByIngesters = 10 * time.Hour
 // succeed with partial results from version 1 on. The range covers the whole past, because a precise range would
 // need the meta.json of every block.
 func (o *Owner) recordUnlistedBlocks(ctx context.Context, d *draft) error {
-	id, err := o.findBlock(ctx, d.next.Tenant, func(id ulid.ULID, metaKey string) (bool, error) {
+	id, err := o.findBlock(ctx, d.next.Tenant, func(id ulid.ULID, metaKey string, fresh bool) (bool, error) {
 		if d.next.Knows(id) {
 			return true, nil
 		}
+		b, err := o.readOrigin(ctx, metaKey)
 		// The ingesters of a new tenant upload their first blocks concurrently, and any of them can be delayed.
-		return o.isRecentIngesterBlock(ctx, metaKey)
+		// A compaction needs a manifest, so even a fresh output proves a loss.
+		isServed := b.FromIngester() && b.MinTime > o.now().Add(-servedByIngesters).UnixMilli()
+		return isServed || fresh && !b.FromCompactor(), err
 	})
 	if err == nil && !id.IsZero() {
 		d.next.Lost = MergeLostRange(d.next.Lost, LostRange{MaxTime: d.at, Reason: UnlistedBlockReason})
@@ -41,19 +43,18 @@ func (o *Owner) recordUnlistedBlocks(ctx context.Context, d *draft) error {
 	return err
 }
 
-// isRecentIngesterBlock reports whether queries read the samples of a block from ingesters. It returns false if
-// the block's meta.json is invalid.
-func (o *Owner) isRecentIngesterBlock(ctx context.Context, metaKey string) (bool, error) {
+// readOrigin returns the MinTime and the Writer of a block. They are zero if its meta.json is invalid.
+func (o *Owner) readOrigin(ctx context.Context, metaKey string) (Block, error) {
 	body, err := o.bkt.Get(ctx, metaKey)
 	if errors.Is(err, bucket.ErrNotFound) || errors.Is(err, bucket.ErrChecksum) {
-		return false, nil
+		return Block{}, nil
 	}
 	if err != nil {
-		return false, err
+		return Block{}, err
 	}
 	data, err := io.ReadAll(io.LimitReader(body, maxObjectBytes))
 	if err = errors.Join(err, body.Close()); err != nil && !errors.Is(err, bucket.ErrChecksum) {
-		return false, err
+		return Block{}, err
 	}
 
 	var meta struct { // Package block, which defines the file, imports this package.
@@ -62,7 +63,9 @@ func (o *Owner) isRecentIngesterBlock(ctx context.Context, metaKey string) (bool
 			Writer string `json:"writer"`
 		} `json:"duramen"`
 	}
-	valid := err == nil && json.Unmarshal(data, &meta) == nil
-	recent := meta.MinTime > o.now().Add(-servedByIngesters).UnixMilli()
-	return valid && recent && strings.HasPrefix(meta.Duramen.Writer, IngesterWriter), nil
+	var b Block
+	if err == nil && json.Unmarshal(data, &meta) == nil {
+		b.MinTime, b.Writer = meta.MinTime, meta.Duramen.Writer
+	}
+	return b, nil
 }

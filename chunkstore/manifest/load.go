@@ -352,17 +352,18 @@ func (o *Owner) FindUnlistedBlock(ctx context.Context, tenantID string) (ulid.UL
 		return ulid.ULID{}, nil
 	}
 
-	found, err := o.findBlock(ctx, tenantID, func(ulid.ULID, string) (bool, error) { return false, nil })
+	found, err := o.findBlock(ctx, tenantID,
+		func(_ ulid.ULID, _ string, fresh bool) (bool, error) { return fresh, nil })
 	if c := o.loaded(tenantID); c != nil && !found.IsZero() {
 		c.probes.Store(maxProbes) // Queries now fail, so the next refresh must find a rebuilt manifest.
 	}
 	return found, err
 }
 
-// findBlock returns a block in the bucket whose upload ended at least maxAddDelay ago, or the zero ULID. It omits
-// the blocks for which skip returns true. It is meant for a tenant without a manifest.
+// findBlock returns a complete block in the bucket for which skip returns false, or the zero ULID. A block is fresh
+// if its writer may be about to add it to the manifest. findBlock is meant for a tenant without a manifest.
 func (o *Owner) findBlock(
-	ctx context.Context, tenantID string, skip func(id ulid.ULID, metaKey string) (bool, error),
+	ctx context.Context, tenantID string, skip func(id ulid.ULID, metaKey string, fresh bool) (bool, error),
 ) (ulid.ULID, error) {
 	var found ulid.ULID
 	err := o.bkt.List(ctx, tenantID+"/", false, func(e bucket.Object) error {
@@ -371,16 +372,14 @@ func (o *Owner) findBlock(
 		if !isFolder || err != nil {
 			return nil //nolint:nilerr // not the folder of a block
 		}
-		switch meta, err := o.bkt.Stat(ctx, e.Key+"meta.json"); {
-		case errors.Is(err, bucket.ErrNotFound):
+		meta, err := o.bkt.Stat(ctx, e.Key+"meta.json")
+		if errors.Is(err, bucket.ErrNotFound) {
 			return nil // The upload is incomplete.
-		case err != nil:
+		} else if err != nil {
 			return err
-		case o.now().Sub(meta.LastModified) < maxAddDelay:
-			// The block was just uploaded and may be about to be added to the manifest.
-			return nil
 		}
-		if skipped, err := skip(id, e.Key+"meta.json"); skipped || err != nil {
+		fresh := o.now().Sub(meta.LastModified) < maxAddDelay
+		if skipped, err := skip(id, e.Key+"meta.json", fresh); skipped || err != nil {
 			return err
 		}
 		found = id

@@ -1,8 +1,7 @@
 package manifest
 
 // SeriesExpiry records the progress of retention by selector in one block. The zero value means that no
-// retention rule has expired the whole time range of the block. Other values require the format level
-// version.LongRangesLevel.
+// retention rule has expired the whole time range of the block.
 type SeriesExpiry struct {
 	// Stage is the ID of the tenant.RetentionStage that describes the expired series.
 	Stage uint64 `json:"stage"`

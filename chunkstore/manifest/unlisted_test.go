@@ -116,3 +116,14 @@ func TestFindUnlistedBlockIgnoresScanBeforeLoss(t *testing.T) {
 	require.Zero(t, refreshTimes(t, o, 1).Version)
 	require.Equal(t, testBlock(1).ULID, unlistedBlock(t, o, "acme"))
 }
+
+func TestFirstVersionReportsOnlyFreshBlocksOfCompactors(t *testing.T) {
+	for writer, gap := range map[string]bool{CompactorWriter: true, IngesterWriter: false, UploadWriter: false} {
+		o := newTestOwner(bucket.NewInMemory(), time.Now)
+		buckettest.Put(t, o.bkt, "acme/"+testBlock(2).ULID.String()+"/meta.json",
+			fmt.Sprintf(`{"duramen":{"writer":%q}}`, writer))
+		_, err := o.Add(t.Context(), "acme", testBlock(1))
+		require.NoError(t, err)
+		require.Equal(t, gap, len(current(t, o).Lost) > 0, writer)
+	}
+}
