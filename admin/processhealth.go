@@ -45,7 +45,7 @@ type ProcessHealth struct {
 	DiskFree int64 `json:"disk_free_bytes"`
 	DiskSize int64 `json:"disk_size_bytes"`
 	// MemoryLive is the memory that garbage collection cannot free, MemoryHeld is all memory of the Go
-	// runtime, and MemoryLimit is the limit of the process. Release 0.2.0 does not report these bytes.
+	// runtime, and MemoryLimit is the limit of the process.
 	MemoryLive  int64 `json:"memory_live_bytes,omitempty"`
 	MemoryHeld  int64 `json:"memory_held_bytes,omitempty"`
 	MemoryLimit int64 `json:"memory_limit_bytes,omitempty"`

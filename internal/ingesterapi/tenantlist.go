@@ -22,7 +22,5 @@ type TenantList struct {
 	// Empty holds the tenants in Added of which the ingester has no samples, exemplars or metadata.
 	// Their Coverage has only a floor and manifest versions. A tenant stops being empty before its
 	// next write is acknowledged.
-	//
-	// Release 0.2.0 neither sets nor reads this field. Its queriers keep calling the ingester.
 	Empty map[string]Coverage
 }

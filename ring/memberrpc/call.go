@@ -107,8 +107,6 @@ func (n *Node) callRemote(ctx context.Context, m ring.Member, method string, par
 		return response, nil
 	case !ok:
 		return nil, err
-	case s.Code() == codes.Unimplemented:
-		return nil, errors.New("the ring member runs an older version that does not support this request")
 	case s.Code() == codes.DeadlineExceeded:
 		return nil, errors.New("request timed out")
 	default:

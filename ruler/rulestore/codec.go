@@ -40,15 +40,6 @@ type object struct {
 	Set
 }
 
-// formatOf returns the oldest format that can hold a set. Older releases can therefore still read
-// the rules of tenants that use no newer field.
-func formatOf(set *Set) int {
-	if slices.ContainsFunc(set.Groups, func(g Group) bool { return len(g.SourceTenants) > 0 || g.hasSources }) {
-		return formatVersion
-	}
-	return 1
-}
-
 func encode(ctx context.Context, o object) ([]byte, error) {
 	return compressed(func(w io.Writer) error { return writeObject(ctx, w, o) })
 }
@@ -56,7 +47,7 @@ func encode(ctx context.Context, o object) ([]byte, error) {
 // writeObject writes o as JSON, one group at a time.
 func writeObject(ctx context.Context, w io.Writer, o object) error {
 	groups := o.Groups
-	o.Format, o.Groups = formatOf(&o.Set), []Group{}
+	o.Format, o.Groups = formatVersion, []Group{}
 	text, err := json.Marshal(o)
 	if err != nil {
 		return fmt.Errorf("encode rules: %w", err)

@@ -155,7 +155,7 @@ func (s *Set) partial() bool {
 func omit(g Group, _ []byte) Group {
 	return Group{
 		Namespace: g.Namespace, ChangedAt: g.ChangedAt, FirstVersion: g.FirstVersion, OmittedBytes: g.Bytes(),
-		RuleGroup: rulefmt.RuleGroup{Name: g.Name}, hasSources: len(g.SourceTenants) > 0,
+		RuleGroup: rulefmt.RuleGroup{Name: g.Name},
 	}
 }
 

@@ -46,8 +46,7 @@ type Group struct {
 
 	rulefmt.RuleGroup
 
-	// These fields let an omitted group be copied to the next version.
-	hasSources bool
+	// storedText lets an omitted group be copied to the next version.
 	storedText []byte
 }
 

@@ -203,7 +203,7 @@ func TestCorruptRulesAreNotTreatedAsEmpty(t *testing.T) {
 	require.NoError(t, err)
 	plain, err := decompress(newer, maxSetBytes)
 	require.NoError(t, err)
-	newer, err = compress([]byte(strings.Replace(string(plain), `"format":1`, `"format":3`, 1)))
+	newer, err = compress([]byte(strings.Replace(string(plain), `"format":2`, `"format":3`, 1)))
 	require.NoError(t, err)
 	_, err = decode(t.Context(), newer, keepAll)
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))

@@ -44,8 +44,8 @@ func decode(data []byte) (object, error) {
 	o := object{FormatLevel: 1}
 	if err := json.Unmarshal(data, &o); err != nil {
 		return object{},
-			fmt.Errorf(`decode %s: %w; overwrite this object with {"id": "<bucket ID>"}, and finalize the last `+
-				`upgrade again. To find the ID, see the local file bucket.json on any instance that uses this bucket`,
+			fmt.Errorf(`decode %s: %w; overwrite this object with {"id": "<bucket ID>"}, and restart a `+
+				`server. To find the ID, see the local file bucket.json on any instance that uses this bucket`,
 				Key, err)
 	}
 	if !validID.MatchString(o.ID) {
