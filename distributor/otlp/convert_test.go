@@ -184,7 +184,8 @@ func TestBadMetricDoesNotAffectOthers(t *testing.T) {
 	otlptest.AddDelta(list, "bad.exemplar", now.Add(-time.Second), now, 1).Exemplars().AppendEmpty()
 
 	r := mustConvert(t, metrics, withStarts)
-	require.Equal(t, `{__name__="bad_exemplar_total"} 1 @999999000..1000000000`, r.Lines(t)[0])
+	require.Equal(t, `{__name__="bad_exemplar_total", __temporality__="delta"} 1 @999999000..1000000000`,
+		r.Lines(t)[0])
 	require.Len(t, r.Batch.Series, 1)
 	require.Equal(t, 5, r.Skipped[0].Samples)
 }

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -49,7 +50,7 @@ func TestManyBlocks(t *testing.T) {
 	memory := fmt.Sprintf("-memory.limit-bytes=%d", limitBytes)
 	n, startGateway := startWithGateways(t, dir)
 	gateway := startGateway("gateway-a", memory)
-	requireNoBucketOperations(t, gateway)
+	requireNoTenantReads(t, gateway)
 
 	half := tenants / 2
 	queryTenants(t, n, grid, days, 0, half)
@@ -61,7 +62,7 @@ func TestManyBlocks(t *testing.T) {
 	if tenants >= 1000 {
 		require.Less(t, ready, time.Second)
 	}
-	requireNoBucketOperations(t, gateway)
+	requireNoTenantReads(t, gateway)
 	awaitGateway(t, n, "gateway-a")
 
 	for from := 0; from < tenants; from += max(half, 1) {
@@ -124,14 +125,20 @@ func fillBucket(t *testing.T, dir string, grid blockgen.Grid, tenants, days int)
 
 func tenantName(i int) string { return fmt.Sprintf("tenant-%04d", i) }
 
-// requireNoBucketOperations fails the test if the process has performed any bucket operation since
-// it started.
-func requireNoBucketOperations(t *testing.T, n *node) {
+// requireNoTenantReads fails the test if the process has listed the bucket or read a tenant's object since it
+// started. The check for a shared bucket reads a few other objects as soon as gossip has named them.
+func requireNoTenantReads(t *testing.T, n *node) {
 	t.Helper()
 	c := client.Duramen(n.URL, "")
 	defer c.CloseIdle()
-	_, err := c.Metric(t.Context(), "duramen_bucket_operations_total")
-	require.ErrorContains(t, err, "no metric")
+	metrics, err := c.Get(t.Context(), "/metrics")
+	require.NoError(t, err)
+	require.Contains(t, metrics.Body, "duramen_build_info")
+	for line := range strings.Lines(metrics.Body) {
+		if strings.HasPrefix(line, "duramen_bucket_operations_total") {
+			require.Regexp(t, `kind="other",operation="(get|get_range|stat)"`, line)
+		}
+	}
 }
 
 // queryTenants counts the samples of one metric for each tenant in [from, to), and checks the

@@ -95,35 +95,35 @@ func TestComponentOrderOfEachTarget(t *testing.T) {
 		return rest
 	}
 	require.Equal(t,
-		"bucket, manifests, single node, reconciler, ingester, ha voter, "+
+		"bucket, manifests, single node, format level, reconciler, ingester, ha voter, "+
 			"compactor, store, metric usage, querier, ha pairs, distributor, "+
 			"rules, built-in alertmanager, notifier, recent metrics, ruler, pushgateway, usage series, own metrics",
 		names("-own-metrics.enabled"))
-	require.Equal(t, "bucket, manifests, ring, peers, shared bucket, "+
+	require.Equal(t, "bucket, manifests, ring, format level, peers, shared bucket, "+
 		"store, store gateway, grpc server, membership",
 		names("-target=store-gateway"))
 	require.Equal(t,
-		"bucket, manifests, disk, ring, peers, shared bucket, reconciler, ingester, ha voter, "+
+		"bucket, manifests, disk, ring, format level, peers, shared bucket, reconciler, ingester, ha voter, "+
 			"compactor, store, fan-out, metric usage, querier, replicator, ha pairs, "+
 			"distributor, rules, built-in alertmanager, notifier, recent metrics, "+
 			"ruler, pushgateway, store gateway, grpc server, membership, ingester membership, "+
 			"notification drain, peer manifests, usage series",
 		names("-memberlist.join=localhost:1", "-own-metrics.enabled"))
-	require.Equal(t, "ring, peers, replicator, ha pairs, distributor, grpc server, membership",
+	require.Equal(t, "ring, format level, peers, replicator, ha pairs, distributor, grpc server, membership",
 		names("-target=distributor"))
-	require.Equal(t, "bucket, manifests, ring, peers, shared bucket, "+
+	require.Equal(t, "bucket, manifests, ring, format level, peers, shared bucket, "+
 		"store-gateways, fan-out, metric usage, querier, rules, notifier, grpc server, membership, peer manifests",
 		names("-target=querier"))
-	require.Equal(t, "bucket, manifests, ring, peers, shared bucket, "+
+	require.Equal(t, "bucket, manifests, ring, format level, peers, shared bucket, "+
 		"reconciler, compactor, grpc server, membership, peer manifests", names("-target=compactor"))
 	require.Equal(t,
-		"bucket, manifests, ring, peers, shared bucket, "+
+		"bucket, manifests, ring, format level, peers, shared bucket, "+
 			"store-gateways, fan-out, metric usage, querier, replicator, ha pairs, "+
 			"distributor, rules, built-in alertmanager, notifier, ruler, "+
 			"pushgateway, grpc server, membership, notification drain, peer manifests",
 		names("-target=ruler"))
 	require.Equal(t,
-		"bucket, manifests, ring, peers, shared bucket, reconciler, "+
+		"bucket, manifests, ring, format level, peers, shared bucket, reconciler, "+
 			"compactor, store, fan-out, metric usage, querier, replicator, ha pairs, "+
 			"distributor, rules, built-in alertmanager, notifier, ruler, "+
 			"pushgateway, store gateway, grpc server, membership, notification drain, peer manifests",

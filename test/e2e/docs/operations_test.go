@@ -191,5 +191,5 @@ func TestDeleteSeries(t *testing.T) {
 	s.startNode("")
 	require.Empty(t, s.values(), "the deletion must apply to the first query after a restart")
 	s.write(2)
-	require.Empty(t, s.values(), "samples written later into the deleted range must be hidden")
+	require.Len(t, s.values(), 2, "samples that are written after the deletion must be visible")
 }

@@ -16,7 +16,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
@@ -165,7 +164,7 @@ func requireResponses(t *testing.T, nodes []*process.Process, f *fixture) {
 				time.Sleep(100 * time.Millisecond)
 				got = fetch(t, p.URL, want.Tenant, want.Path)
 			}
-			assert.Equal(t, want, got, p.Name)
+			require.Equal(t, want, got, p.Name)
 		}
 	}
 }
@@ -201,7 +200,7 @@ func TestStoredDataOpens(t *testing.T) {
 
 func TestFixturesHaveEveryKindOfObject(t *testing.T) {
 	// A process deletes its write probe at once. The other kinds are newer than the last release.
-	found := []string{"write probe", "copy of deletions and lost ranges"}
+	found := []string{"write probe", "copy of deletions and lost ranges", "hashes of generated tokens"}
 	for _, name := range fixtureNames(t) {
 		bkt, err := bucket.NewFilesystem(filepath.Join(unpack(t, name), "bucket"))
 		require.NoError(t, err)
@@ -217,6 +216,6 @@ func TestFixturesHaveEveryKindOfObject(t *testing.T) {
 		require.NoError(t, bkt.Close())
 	}
 	for _, kind := range layout.Kinds() {
-		assert.True(t, slices.Contains(found, kind.Name), "no fixture has an object of the kind %q", kind.Name)
+		require.True(t, slices.Contains(found, kind.Name), "no fixture has an object of the kind %q", kind.Name)
 	}
 }
