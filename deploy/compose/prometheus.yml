@@ -25,7 +25,6 @@ remote_write:
     send_exemplars: true
     send_native_histograms: true
     headers: {X-Scope-OrgID: demo}
-    queue_config: {retry_on_http_429: true}
   # Prometheus 3 sends metric metadata (types and help texts) only with remote write 1.0.
   # This entry sends the metadata and drops all samples.
   - name: metadata

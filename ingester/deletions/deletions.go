@@ -7,8 +7,8 @@
 // may pass a deletion only while these parts have no sample that the deletion covers. If they have one, the
 // ingester first compacts the head, discards the WAL and seals all blocks.
 //
-// The cursor advances only when a write needs it, so most deletions cause no compaction. Tracker stores the
-// state of one tenant, and State is a snapshot of it.
+// The cursor advances only when a write needs it, so a deletion of past samples causes no compaction. Tracker
+// stores the state of one tenant, and State is a snapshot of it.
 package deletions
 
 import (
