@@ -83,6 +83,7 @@ func TestStoragePageShowsPackedBlocks(t *testing.T) {
 	})`)
 	p.click("button", "7 d")
 
+	p.awaitText("Waiting to be packed")
 	text := eval[string](p, `words()`)
 	require.Regexp(t, `7.packed blocks: 2\S*.MB, about 9\S*.MB if unpacked\. Waiting to be packed: 3.blocks`, text)
 	require.NotContains(t, text, "Estimate saving")

@@ -52,7 +52,8 @@ func TestFailedQueryClearsPreviousResult(t *testing.T) {
 // TestZoomWithPointerOnGraph zooms into a range that has fewer steps than the index under the pointer.
 // The tab fails the test if the page throws an exception.
 func TestZoomWithPointerOnGraph(t *testing.T) {
-	p := open(t, server.URL, "/graph?tenant=shop&g0.expr=carts&g0.range_input=5m", desktop)
+	// The tenant's samples can be older than 5 minutes when this test starts.
+	p := open(t, server.URL, "/graph?tenant=shop&g0.expr=vector(time())&g0.range_input=5m", desktop)
 	p.await("the graph", `all(".u-over").length`)
 	p.settle()
 
