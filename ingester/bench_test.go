@@ -22,7 +22,7 @@ func benchIngester(b *testing.B) *Ingester {
 		manifests: map[string]*manifest.Manifest{},
 	}, &testLimits{window: 3 * time.Hour}, time.Now, slog.New(slog.DiscardHandler), prometheus.NewRegistry())
 	require.NoError(b, err)
-	i.shipper.Upload = fakeUpload
+	i.maintenance.shipper.Upload = fakeUpload
 	s := i.Service()
 	require.NoError(b, s.Start(context.Background()))
 	b.Cleanup(func() { require.NoError(b, s.Stop()) })

@@ -122,10 +122,10 @@ func (inst *tsdbInstance) countOldBlocks() (n int) {
 // admitBackfill returns an error that wraps errBlockLimit if the old samples of b would take the
 // tenant over the limit on local blocks. Otherwise it reserves a block for each of their ranges.
 // The limit applies before the append, because acknowledged samples must always be able to leave
-// the head. The caller must hold appendMu.
-func (inst *tsdbInstance) admitBackfill(b *ingesterapi.Batch) error {
-	limit := inst.tenant.ing.blockLimit
-	ranges := inst.oldRanges(b, limit+1)
+// the head. The caller must hold appender.mu.
+func (a *appender) admitBackfill(b *ingesterapi.Batch) error {
+	limit := a.tenant.ing.blockLimit
+	ranges := a.oldRanges(b, limit+1)
 	if len(ranges) == 0 {
 		return nil
 	}
@@ -136,38 +136,38 @@ func (inst *tsdbInstance) admitBackfill(b *ingesterapi.Batch) error {
 
 	// Check the total even if no range is new, because out-of-order samples create another block for
 	// their range in every head compaction.
-	pending := len(inst.backfill.pending)
+	pending := len(a.backfill.pending)
 	for end := range ranges {
-		if _, ok := inst.backfill.pending[end]; !ok {
+		if _, ok := a.backfill.pending[end]; !ok {
 			pending++
 		}
 	}
-	if total := len(inst.db.Blocks()) + pending; total > limit {
+	if total := len(a.db.Blocks()) + pending; total > limit {
 		return unavailable(fmt.Errorf("%w: the old samples of the request would bring the tenant to %d blocks on "+
 			"this ingester, and the limit is %d; blocks are released an hour after their upload",
 			errBlockLimit, total, limit), blockLimitRetry)
 	}
-	if share, ok := inst.tenant.ing.oldBlocks.reserve(inst, oldBlocks{inst.countOldBlocks(), pending}); !ok {
+	if share, ok := a.tenant.ing.oldBlocks.reserve(a.inst, oldBlocks{a.inst.countOldBlocks(), pending}); !ok {
 		return unavailable(fmt.Errorf("%w: the old samples of other tenants leave this tenant %d blocks on this "+
 			"ingester; blocks are released an hour after their upload", errBlockLimit, share), blockLimitRetry)
 	}
 
-	if inst.backfill.pending == nil {
-		inst.backfill.pending = map[int64]uint64{}
+	if a.backfill.pending == nil {
+		a.backfill.pending = map[int64]uint64{}
 	}
 	for end := range ranges {
-		inst.backfill.pending[end] = inst.backfill.compactions
+		a.backfill.pending[end] = a.backfill.compactions
 	}
 	return nil
 }
 
 // oldRanges returns the ends of up to n block ranges in which b has samples older than backfillAge.
 // It ignores samples that are too old for the TSDB, because they create no blocks.
-func (inst *tsdbInstance) oldRanges(b *ingesterapi.Batch, n int) (ranges map[int64]struct{}) {
-	ing := inst.tenant.ing
+func (a *appender) oldRanges(b *ingesterapi.Batch, n int) (ranges map[int64]struct{}) {
+	ing := a.tenant.ing
 	from, to := int64(math.MinInt64), ing.now().Add(-backfillAge).UnixMilli()
-	window := max(ing.limits.OutOfOrderTimeWindow(inst.tenant.id), blockRange/2).Milliseconds()
-	if newest := inst.db.Head().MaxTime(); newest > math.MinInt64+window {
+	window := max(ing.limits.OutOfOrderTimeWindow(a.tenant.id), blockRange/2).Milliseconds()
+	if newest := a.db.Head().MaxTime(); newest > math.MinInt64+window {
 		from = newest - window
 	}
 	if from >= to {
@@ -193,19 +193,19 @@ func (inst *tsdbInstance) oldRanges(b *ingesterapi.Batch, n int) (ranges map[int
 // beginBackfillCompaction must be called before a head compaction up to the timestamp upTo. It
 // returns a function to call if the compaction succeeds. That function releases the reservations of
 // the compacted ranges, except for ranges that were written again in the meantime.
-func (inst *tsdbInstance) beginBackfillCompaction(upTo int64) (succeeded func()) {
-	inst.appendMu.Lock()
-	defer inst.appendMu.Unlock()
-	inst.backfill.compactions++
-	started := inst.backfill.compactions
+func (a *appender) beginBackfillCompaction(upTo int64) (succeeded func()) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.backfill.compactions++
+	started := a.backfill.compactions
 
 	return func() {
-		inst.appendMu.Lock()
-		defer inst.appendMu.Unlock()
-		maps.DeleteFunc(inst.backfill.pending, func(end int64, written uint64) bool {
+		a.mu.Lock()
+		defer a.mu.Unlock()
+		maps.DeleteFunc(a.backfill.pending, func(end int64, written uint64) bool {
 			return end <= rangeEnd(upTo) && written < started
 		})
-		inst.tenant.ing.oldBlocks.set(inst, oldBlocks{inst.countOldBlocks(), len(inst.backfill.pending)})
+		a.tenant.ing.oldBlocks.set(a.inst, oldBlocks{a.inst.countOldBlocks(), len(a.backfill.pending)})
 	}
 }
 

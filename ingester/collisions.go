@@ -31,24 +31,24 @@ const (
 )
 
 // openOrigins creates the history of a TSDB.
-func (inst *tsdbInstance) openOrigins() {
-	t := inst.tenant
-	inst.origins = origins.New(inst.writers, t.dir, inst.db.Head().MaxTime(), t.ing.opts.Accounts, t.id)
-	inst.reportStreamFiles()
+func (a *appender) openOrigins() {
+	t := a.tenant
+	a.origins = origins.New(a.writers, t.dir, a.db.Head().MaxTime(), t.ing.opts.Accounts, t.id)
+	a.reportStreamFiles()
 }
 
 // reportStreamFiles publishes the error of the history. No sample depends on its files, so pushes continue.
-func (inst *tsdbInstance) reportStreamFiles() {
-	err := inst.origins.Err()
-	if failedBefore := inst.streamFilesFailing.Swap(err != nil); err != nil && !failedBefore {
-		inst.tenant.ing.log.Error("accessing the stream files failed", "tenant", inst.tenant.id, "err", err)
+func (a *appender) reportStreamFiles() {
+	err := a.origins.Err()
+	if failedBefore := a.streamFilesFailing.Swap(err != nil); err != nil && !failedBefore {
+		a.tenant.ing.log.Error("accessing the stream files failed", "tenant", a.tenant.id, "err", err)
 	}
 }
 
 // CheckStreamFiles is the health check that warns if the streams of a tenant's series cannot be read or saved.
 func (i *Ingester) CheckStreamFiles() error {
 	for inst := range i.tenants.openInstances() {
-		if inst.streamFilesFailing.Load() {
+		if inst.appender.streamFilesFailing.Load() {
 			return health.AsWarning(errors.New("accessing the stream files failed, so streams can merge without a " +
 				"warning after a restart; the log has the cause"))
 		}
@@ -58,7 +58,7 @@ func (i *Ingester) CheckStreamFiles() error {
 
 // prepareOrigins runs before the first append. It adds the converted series of the head to the history.
 func (p *pusher) prepareOrigins() error {
-	history := p.instance.origins
+	history := p.appender.origins
 	if !p.b.HasOrigins && history.IsEmpty() {
 		return nil
 	}
@@ -66,7 +66,7 @@ func (p *pusher) prepareOrigins() error {
 
 	for i := range p.b.Series {
 		s := &p.b.Series[i]
-		if s.Ref != 0 && p.b.TSDBEpoch != p.instance.tsdbEpoch || !p.isConverted(i) {
+		if s.Ref != 0 && p.b.TSDBEpoch != p.appender.inst.tsdbEpoch || !p.isConverted(i) {
 			continue
 		}
 		ref := p.refOf(s)
@@ -76,11 +76,11 @@ func (p *pusher) prepareOrigins() error {
 		if err := p.canceled(); err != nil {
 			return err
 		}
-		switch newest, err := newestTimestamp(p.instance.db.Head(), ref); {
+		switch newest, err := newestTimestamp(p.appender.db.Head(), ref); {
 		case err == nil:
 			history.Adopt(uint64(ref), newest, newest)
 		case errors.Is(err, errOnlyOutOfOrder):
-			history.Adopt(uint64(ref), math.MinInt64, p.instance.db.Head().MaxOOOTime())
+			history.Adopt(uint64(ref), math.MinInt64, p.appender.db.Head().MaxOOOTime())
 		case !errors.Is(err, storage.ErrNotFound):
 			return fmt.Errorf("read the newest sample of a series: %w", err)
 		}
@@ -92,7 +92,7 @@ func (p *pusher) prepareOrigins() error {
 // uses a reference, so a series with a reference was already looked up.
 func (p *pusher) isConverted(i int) bool {
 	s := &p.b.Series[i]
-	return p.b.HasOrigins && p.hasOrigin(i) || s.Ref == 0 && p.instance.origins.WasConverted(s.Labels)
+	return p.b.HasOrigins && p.hasOrigin(i) || s.Ref == 0 && p.appender.origins.WasConverted(s.Labels)
 }
 
 // hasOrigin reports whether a sample of the batch's i-th series has an origin.
@@ -162,7 +162,7 @@ func (p *pusher) checkOrigins() {
 		return
 	}
 	// A batch can combine several requests, so the first sample of a new series may have no origin.
-	history := p.instance.origins
+	history := p.appender.origins
 	for i, ref := range p.r.Refs {
 		if ref != 0 && p.isConverted(i) && !history.Has(ref) {
 			history.Adopt(ref, math.MinInt64, math.MinInt64)
@@ -181,7 +181,7 @@ func (p *pusher) checkOrigins() {
 		}
 	}
 	history.EndBatch()
-	p.instance.reportStreamFiles()
+	p.appender.reportStreamFiles()
 }
 
 // checkOrigin checks one sample. stored is the count of the result that includes the sample.
@@ -193,8 +193,8 @@ func (p *pusher) checkOrigin(at sampleIndex, t int64, origin ingesterapi.Origin,
 
 	var finding origins.Finding
 	if ref := p.r.Refs[at.series]; ref != 0 {
-		finding = p.instance.origins.Record(ref, t, origin, o == outcomeRepeated)
-	} else if origin != 0 || p.instance.origins.WasConverted(p.b.Series[at.series].Labels) {
+		finding = p.appender.origins.Record(ref, t, origin, o == outcomeRepeated)
+	} else if origin != 0 || p.appender.origins.WasConverted(p.b.Series[at.series].Labels) {
 		finding.Warning = ingesterapi.WarningUnverifiedRetry // The equal sample is in a block.
 	}
 	if finding.Lost {

@@ -78,17 +78,17 @@ func (p *compactionProgress) stuck() bool {
 	return since != nil && time.Since(*since) >= stuckCompactionAge
 }
 
-// watchCompaction supervises the calling head compaction until stop is called. It releases the slot if
+// watch supervises the calling head compaction until stop is called. It releases the slot if
 // the compaction waits for a slow read, and cancels reads after maxReadOverlap.
 //
 // Prometheus waits for readers before it truncates the head or the out-of-order head, and before it
 // deletes a block. These waits cannot be interrupted, and do not reveal the reader. All long reads
 // of the tenant therefore count.
-func (inst *tsdbInstance) watchCompaction(slot *compactionSlot) (stop func()) {
-	ing, p := inst.tenant.ing, inst.progress
+func (c *headCompactor) watch(slot *compactionSlot) (stop func()) {
+	ing, p := c.tenant.ing, &c.progress
 	start := time.Now()
 	logStuck := sync.OnceFunc(func() {
-		ing.log.Warn("head compaction is stuck", "tenant", inst.tenant.id, "waits_for_reads", p.blocked())
+		ing.log.Warn("head compaction is stuck", "tenant", c.tenant.id, "waits_for_reads", p.blocked())
 	})
 
 	ctx, cancel := context.WithCancel(context.Background())
@@ -96,14 +96,14 @@ func (inst *tsdbInstance) watchCompaction(slot *compactionSlot) (stop func()) {
 	watching.Go(func() {
 		defer p.blockedSince.Store(nil)
 		for now := range service.Ticks(ctx, service.Schedule{Interval: compactionWatchInterval}) {
-			if p.stepSince.Load() != nil && !p.busy.Load() && inst.reads.hasOlder(slowReadAge) {
+			if p.stepSince.Load() != nil && !p.busy.Load() && c.inst.reads.hasOlder(slowReadAge) {
 				p.blockedSince.CompareAndSwap(nil, &now)
 				slot.release()
 			} else {
 				p.blockedSince.Store(nil)
 			}
 			if now.Sub(start) >= ing.maxReadOverlap {
-				inst.cancelReads(ing.maxReadOverlap, "head compaction")
+				c.inst.cancelReads(ing.maxReadOverlap, "head compaction")
 			}
 			if p.blocked() || p.stuck() {
 				logStuck()

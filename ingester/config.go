@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/prometheus/prometheus/config"
 	"github.com/prometheus/prometheus/tsdb"
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"github.com/prometheus/prometheus/util/compression"
@@ -167,7 +166,7 @@ func (c *Config) Validate() error {
 
 // tsdbOptions returns the options for the TSDB of one tenant. They disable Prometheus' retention
 // and block compaction. Package shipper decides when to delete local blocks, the compactor merges
-// blocks, and compactHead compacts the head.
+// blocks, and headCompactor compacts the head.
 func (c *Config) tsdbOptions(window time.Duration, exemplars int, blocksToDelete tsdb.BlocksToDeleteFunc,
 	series tsdb.SeriesLifecycleCallback, startTimestamps bool,
 ) *tsdb.Options {
@@ -181,7 +180,7 @@ func (c *Config) tsdbOptions(window time.Duration, exemplars int, blocksToDelete
 	o.HeadChunksWriteBufferSize = headChunksWriteBuffer
 	o.MaxBlockChunkSegmentSize = chunkSegmentSize
 	o.HeadChunksWriteQueueSize = 0 // A queue per head would use memory and hide write errors.
-	// Isolation costs 64 bytes per series, and appendMu already separates appends from head
+	// Isolation costs 64 bytes per series, and appender.mu already separates appends from head
 	// compactions.
 	o.IsolationDisabled = true
 	o.EnableOverlappingCompaction = false
@@ -215,35 +214,4 @@ type Limits interface {
 	OutOfOrderTimeWindow(tenant string) time.Duration
 	// StartTimestamps reports whether the start timestamps of the tenant's samples are stored.
 	StartTimestamps(tenant string) bool
-}
-
-// applyLimits reconfigures the TSDB if the tenant's limits have changed. During a head compaction, it
-// does nothing, and a later push applies the change. The caller must hold appendMu.
-func (inst *tsdbInstance) applyLimits() error {
-	limits := inst.tenant.ing.limits
-	epoch := limits.Epoch(inst.tenant.id)
-	if epoch == inst.limitsEpoch {
-		return nil
-	}
-	inst.reserveExemplars(0)
-
-	// Reconfiguring must not overlap with a head compaction, because Prometheus replaces its
-	// out-of-order WAL without a lock.
-	select {
-	case inst.compactLock <- struct{}{}:
-		defer func() { <-inst.compactLock }()
-	default:
-		return nil
-	}
-
-	window := limits.OutOfOrderTimeWindow(inst.tenant.id).Milliseconds()
-	if err := inst.db.ApplyConfig(&config.Config{StorageConfig: config.StorageConfig{
-		TSDBConfig:      &config.TSDBConfig{OutOfOrderTimeWindow: window},
-		ExemplarsConfig: &config.ExemplarsConfig{MaxExemplars: inst.exemplars.configured},
-	}}); err != nil {
-		return fmt.Errorf("failed to apply limits of tenant %s: %w", inst.tenant.id, err)
-	}
-
-	inst.limitsEpoch = epoch
-	return inst.counters.FindWBL(window > 0)
 }

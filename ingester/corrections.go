@@ -72,60 +72,60 @@ func (t *tenantDB) openDeletions() error {
 
 // learnDeletionsBefore finds the deletions that may cover samples of b. It reads the bucket only if this ingester
 // may have missed a call of LearnDeletions.
-func (inst *tsdbInstance) learnDeletionsBefore(ctx context.Context, b *ingesterapi.Batch) error {
-	t, ing := inst.tenant, inst.tenant.ing
-	if !inst.manifestRead.Load() && b.HasSampleUpTo(ing.now().Add(-lateSampleAge).UnixMilli()) {
+func (a *appender) learnDeletionsBefore(ctx context.Context, b *ingesterapi.Batch) error {
+	t, ing := a.tenant, a.tenant.ing
+	if !a.manifestRead.Load() && b.HasSampleUpTo(ing.now().Add(-lateSampleAge).UnixMilli()) {
 		wait, cancel := context.WithTimeout(ctx, manifestWait)
 		_, _ = ing.catalog.Current(wait, t.id) // After a failure, the stored deletions and the other replicas remain.
 		cancel()
-		inst.manifestRead.Store(ctx.Err() == nil)
+		a.manifestRead.Store(ctx.Err() == nil)
 	}
 	if err := t.deletions.Learn(ing.catalog.Summary(t.id)); err != nil {
 		return unavailable(err, time.Second)
 	}
 
-	known := max(t.deletions.State().Newest.CreatedAt, inst.checkedDeletion.Load())
+	known := max(t.deletions.State().Newest.CreatedAt, a.checkedDeletion.Load())
 	if b.LastDeletion <= known || !b.HasSampleUpTo(b.LastDeletion) {
 		return nil
 	}
 	if err := ing.LearnDeletions(ctx, t.id); err != nil {
 		return unavailable(fmt.Errorf("another replica reports a series deletion: %w", err), time.Second)
 	}
-	inst.checkedDeletion.Store(b.LastDeletion) // The deletion may have been canceled.
+	a.checkedDeletion.Store(b.LastDeletion) // The deletion may have been canceled.
 	return nil
 }
 
 // admitCorrections advances the cursor of the head if a deletion would otherwise hide a sample of b. If deleted
-// samples prevent that, it starts to seal the TSDB and returns errDeletedSamples. The caller must hold appendMu.
-func (inst *tsdbInstance) admitCorrections(ctx context.Context, b *ingesterapi.Batch, s *deletions.State) error {
+// samples prevent that, it starts to seal the TSDB and returns errDeletedSamples. The caller must hold appender.mu.
+func (a *appender) admitCorrections(ctx context.Context, b *ingesterapi.Batch, s *deletions.State) error {
 	pending, until := s.Pending()
 	if pending.Empty() || !b.HasSampleUpTo(until) {
 		return nil
 	}
-	if covered, err := inst.hasCorrection(ctx, b, pending); err != nil || !covered {
+	if covered, err := a.hasCorrection(ctx, b, pending); err != nil || !covered {
 		return err
 	}
 
-	if !inst.tenant.sealing.Load() {
-		held, err := inst.holdsDeletedSamples(ctx, s)
+	if !a.tenant.sealing.Load() {
+		held, err := a.inst.holdsDeletedSamples(ctx, s)
 		if err != nil {
 			return errkind.Wrap(errkind.Unavailable, err)
 		}
 		if !held {
-			return errkind.Transient(inst.tenant.deletions.Advance(s))
+			return errkind.Transient(a.tenant.deletions.Advance(s))
 		}
-		if n, limit := len(inst.db.Blocks()), inst.tenant.ing.blockLimit; n >= limit {
+		if n, limit := len(a.db.Blocks()), a.tenant.ing.blockLimit; n >= limit {
 			return unavailable(fmt.Errorf("%w: a write into a deleted time range needs a new block, but the tenant "+
 				"has %d of %d; import the samples instead", errBlockLimit, n, limit), blockLimitRetry)
 		}
-		inst.beginSeal()
+		a.inst.beginSeal()
 	}
 	return unavailable(errDeletedSamples, time.Second)
 }
 
 // hasCorrection reports whether the deletions cover a sample of b.
-func (inst *tsdbInstance) hasCorrection(ctx context.Context, b *ingesterapi.Batch, set *tombstone.Set) (bool, error) {
-	index, _ := inst.db.Head().Index() // The index of a head cannot fail to open, and needs no Close.
+func (a *appender) hasCorrection(ctx context.Context, b *ingesterapi.Batch, set *tombstone.Set) (bool, error) {
+	index, _ := a.db.Head().Index() // The index of a head cannot fail to open, and needs no Close.
 	var builder labels.ScratchBuilder
 	for n, s := range b.Series {
 		if err := ctx.Err(); err != nil { // Regular expressions can be slow.
@@ -133,7 +133,7 @@ func (inst *tsdbInstance) hasCorrection(ctx context.Context, b *ingesterapi.Batc
 		}
 		lset := s.Labels
 		if s.Ref != 0 {
-			if b.TSDBEpoch != inst.tsdbEpoch || index.Series(storage.SeriesRef(s.Ref), &builder, nil) != nil {
+			if b.TSDBEpoch != a.inst.tsdbEpoch || index.Series(storage.SeriesRef(s.Ref), &builder, nil) != nil {
 				continue // The client must resend the series with its labels.
 			}
 			lset = builder.Labels()
@@ -204,7 +204,8 @@ func (inst *tsdbInstance) beginSeal() {
 	t.ing.log.Info("samples arrived in a deleted time range, compacting the head", "tenant", t.id)
 
 	t.ing.tenants.spawn(func(ctx context.Context) {
-		_, _ = inst.compactHead(ctx, inst.flushEnd(t.ing.now())) // closeAndSeal repeats a failed compaction.
+		// closeAndSeal repeats a failed compaction.
+		_, _ = inst.compactor.compact(ctx, inst.appender.flushEnd(t.ing.now()))
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		t.handles--
@@ -217,7 +218,7 @@ func (inst *tsdbInstance) beginSeal() {
 // starts another attempt.
 func (inst *tsdbInstance) closeAndSeal(ctx context.Context) error {
 	t := inst.tenant
-	_, err := inst.compactHead(ctx, inst.maxTime.Load())
+	_, err := inst.compactor.compact(ctx, inst.appender.maxTime.Load())
 	if err = errors.Join(err, inst.closeClean()); err != nil {
 		return err
 	}

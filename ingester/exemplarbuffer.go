@@ -19,7 +19,7 @@ const (
 )
 
 // exemplarBuffer sizes the circular exemplar storage of a TSDB. Prometheus allocates the whole capacity at once,
-// so the capacity starts at 0 and doubles on demand, up to the tenant's limit. It is guarded by appendMu.
+// so the capacity starts at 0 and doubles on demand, up to the tenant's limit. It is guarded by appender.mu.
 //
 // The storage is resized directly, because DB.ApplyConfig must wait for a running head compaction.
 type exemplarBuffer struct {
@@ -33,9 +33,9 @@ type exemplarBuffer struct {
 }
 
 // openExemplarBuffer shrinks the storage of a newly opened TSDB to the replayed exemplars.
-func (inst *tsdbInstance) openExemplarBuffer(ctx context.Context, configured int64) error {
+func (a *appender) openExemplarBuffer(ctx context.Context, configured int64) error {
 	// The head returns its storage as the querier. There is no other accessor.
-	querier, err := inst.db.ExemplarQuerier(ctx)
+	querier, err := a.db.ExemplarQuerier(ctx)
 	if err != nil {
 		return err
 	}
@@ -44,7 +44,7 @@ func (inst *tsdbInstance) openExemplarBuffer(ctx context.Context, configured int
 		return fmt.Errorf("the exemplar storage has the unexpected type %T", querier)
 	}
 
-	t, b := inst.tenant, &inst.exemplars
+	t, b := a.tenant, &a.exemplars
 	*b = exemplarBuffer{
 		storage: storage, configured: configured, charge: t.ing.opts.Accounts.NewCharge(t.id, memaccount.Exemplars),
 	}
@@ -58,8 +58,8 @@ func (inst *tsdbInstance) openExemplarBuffer(ctx context.Context, configured int
 
 // reserveExemplars makes room for n more exemplars, as far as the tenant's limit and memory account allow.
 // Beyond that, new exemplars replace the oldest.
-func (inst *tsdbInstance) reserveExemplars(n int) {
-	t, b := inst.tenant, &inst.exemplars
+func (a *appender) reserveExemplars(n int) {
+	t, b := a.tenant, &a.exemplars
 	limit := t.ing.limits.MaxExemplars(t.id)
 	if b.capacity > limit {
 		b.resize(limit)

@@ -30,22 +30,22 @@ func (p *pusher) storeExemplars() error {
 	if len(p.b.Exemplars) == 0 {
 		return nil
 	}
-	if p.instance.reserveExemplars(len(p.b.Exemplars)); p.instance.exemplars.capacity == 0 {
+	if p.appender.reserveExemplars(len(p.b.Exemplars)); p.appender.exemplars.capacity == 0 {
 		p.dropExemplars(dropDisabled, len(p.b.Exemplars))
 		return nil
 	}
-	if p.instance.db.Head().MinTime() == math.MaxInt64 {
+	if p.appender.db.Head().MinTime() == math.MaxInt64 {
 		// The head has no series yet. Prometheus would initialize the head's time range from the
 		// first exemplar.
 		p.dropExemplars(dropUnknownSeries, len(p.b.Exemplars))
 		return nil
 	}
 
-	before := p.instance.counters.DroppedExemplars()
+	before := p.appender.counters.DroppedExemplars()
 	// Use the older Appender, because AppenderV2 accepts an exemplar only together with an accepted
 	// sample, and remote-write clients send exemplars separately. Appender looks up the series and
 	// never creates it, which also ensures that the WAL has the series record before the exemplar.
-	app := p.instance.db.Appender(context.Background())
+	app := p.appender.db.Appender(context.Background())
 	floats, histograms, exemplars, accepted := 0, 0, 0, 0
 	for i := range p.b.Series {
 		s := &p.b.Series[i]
@@ -59,15 +59,15 @@ func (p *pusher) storeExemplars() error {
 	}
 
 	if err := app.Commit(); err != nil {
-		return p.instance.fail(fmt.Errorf("commit exemplars: %w", err))
+		return p.appender.fail(fmt.Errorf("commit exemplars: %w", err))
 	}
 
 	// Commit checks the exemplars again in batch order, and silently drops the ones that have
 	// become too old.
-	dropped := int(p.instance.counters.DroppedExemplars() - before)
+	dropped := int(p.appender.counters.DroppedExemplars() - before)
 	p.dropExemplars(dropOutOfOrder, dropped)
 	p.r.Exemplars += accepted - dropped
-	p.instance.exemplars.add(accepted - dropped)
+	p.appender.exemplars.add(accepted - dropped)
 	return nil
 }
 
@@ -102,7 +102,7 @@ func (p *pusher) appendExemplars(
 }
 
 func (p *pusher) dropExemplars(reason string, n int) {
-	p.instance.tenant.ing.metrics.exemplarsDropped.WithLabelValues(reason).Add(float64(n))
+	p.appender.tenant.ing.metrics.exemplarsDropped.WithLabelValues(reason).Add(float64(n))
 }
 
 // Exemplars returns the exemplars of all series that match at least one of the matcher sets,

@@ -82,7 +82,7 @@ func TestExemplarsBeforeAnySample(t *testing.T) {
 	require.Equal(t, 1.0, f.dropped(dropUnknownSeries))
 	f.push(new(batch).floats(named("x"), 1, t0))
 	require.Equal(t, t0, f.openInstance().db.Head().MinTime())
-	require.False(t, f.openInstance().needsCompaction())
+	require.False(t, f.openInstance().compactor.headFull())
 }
 
 // TestDuplicateExemplars checks that resent exemplars count as written, and are stored only once.
@@ -172,7 +172,7 @@ func TestExemplarsSurviveRestart(t *testing.T) {
 	f.push(new(batch).floats(named("x"), 1, t0))
 	f.restart()
 	inst := f.openInstance()
-	capacity, err := tsdbmetrics.Find(inst.counters.Registry, prometheus.NewGauge(prometheus.GaugeOpts{
+	capacity, err := tsdbmetrics.Find(inst.appender.counters.Registry, prometheus.NewGauge(prometheus.GaugeOpts{
 		Name: "prometheus_tsdb_exemplar_max_exemplars",
 		Help: "Total number of exemplars the exemplar storage can store, resizeable.",
 	}))
@@ -181,10 +181,10 @@ func TestExemplarsSurviveRestart(t *testing.T) {
 	require.NoError(t, capacity.Write(&m))
 	require.Zero(t, m.GetGauge().GetValue(), "a tenant without exemplars must have no exemplar storage")
 	f.push(new(batch).exemplars(byLabels(named("x")), t0, t0+1, t0+2))
-	require.Equal(t, 3, inst.exemplars.capacity)
+	require.Equal(t, 3, inst.appender.exemplars.capacity)
 	f.restart()
 	require.Equal(t, map[string][]int64{`{__name__="x"}`: {t0, t0 + 1, t0 + 2}}, f.readExemplars())
-	require.Equal(t, 3, f.openInstance().exemplars.capacity)
+	require.Equal(t, 3, f.openInstance().appender.exemplars.capacity)
 
 	f.limits.change(func(l *testLimits) { l.exemplars = 2 })
 	f.restart()
@@ -247,7 +247,7 @@ func TestExemplarBufferGrowsOnDemand(t *testing.T) {
 		if round%40 == 0 {
 			f.restart()
 		}
-		require.LessOrEqual(t, f.openInstance().exemplars.capacity, 2*len(sent))
+		require.LessOrEqual(t, f.openInstance().appender.exemplars.capacity, 2*len(sent))
 		require.Equal(t, sent[max(0, len(sent)-5000):], f.readExemplars()[`{__name__="x"}`])
 	}
 }

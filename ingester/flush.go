@@ -3,7 +3,6 @@ package ingester
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"math"
 	"net/http"
@@ -14,7 +13,6 @@ import (
 	"github.com/oklog/ulid/v2"
 	"github.com/prometheus/prometheus/tsdb"
 
-	"github.com/duramendb/duramen/ingester/serieslimit"
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
@@ -76,10 +74,10 @@ func (i *Ingester) flush(ctx context.Context, tenantID string, wait bool, slot *
 		return res, err
 	}
 	defer inst.release()
-	defer inst.recordFlush()
+	defer inst.appender.recordFlush()
 
-	upTo := inst.flushEnd(i.now())
-	created, err := inst.compactHeadInSlot(ctx, upTo, slot)
+	upTo := inst.appender.flushEnd(i.now())
+	created, err := inst.compactor.compactInSlot(ctx, upTo, slot)
 	res.Blocks = append(res.Blocks, created...) // Appending keeps the slice non-nil, so that JSON shows [].
 	if err != nil {
 		return res, fmt.Errorf("flush tenant %s: %w", tenantID, err)
@@ -89,12 +87,12 @@ func (i *Ingester) flush(ctx context.Context, tenantID string, wait bool, slot *
 	}
 
 	if !wait {
-		wake(i.shipWake)
+		wake(i.maintenance.shipWake)
 		return res, nil
 	}
 
 	flushed := slices.Clone(inst.db.Blocks())
-	err = i.ship(ctx, inst) // Upload here instead of in the background loop, so that the request's trace includes it.
+	err = inst.uploader.ship(ctx) // An upload in the background loop would be missing from the request's trace.
 	// A concurrent compaction can create more blocks. Their samples are not part of this flush.
 	pending := slices.DeleteFunc(inst.blocks.Unshipped(inst.db.Blocks()),
 		func(b *tsdb.Block) bool { return !slices.Contains(flushed, b) })
@@ -161,221 +159,4 @@ func (i *Ingester) FlushHandler() http.Handler {
 type flushResponse struct {
 	Results []FlushResult     `json:"results"`
 	Errors  map[string]string `json:"errors,omitempty"`
-}
-
-// ship uploads all local blocks of a tenant and adds them to the tenant's manifest. Calls for the same
-// tenant are serialized. Closing the tenant's TSDB or stopping the ingester cancels the upload.
-func (i *Ingester) ship(ctx context.Context, inst *tsdbInstance) error {
-	if err := i.checkUploadAllowed(ctx, inst.tenant); err != nil {
-		return err
-	}
-
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	defer context.AfterFunc(inst.closing, cancel)()
-	defer context.AfterFunc(i.tenants.ctx, cancel)()
-
-	select {
-	case inst.shipLock <- struct{}{}:
-		defer func() { <-inst.shipLock }()
-	case <-ctx.Done():
-		return fmt.Errorf("stopped waiting for a running upload of the tenant's blocks to finish: %w", ctx.Err())
-	}
-
-	return errors.Join(i.shipper.Ship(ctx, inst.tenant.id, inst.blocks, inst.db.Blocks()),
-		i.recordPendingLoss(ctx, inst))
-}
-
-// needsCompaction reports whether the head spans more than three hours, in which case its oldest
-// two-hour range should be compacted. Keeping the extra hour in the head lets delayed samples be
-// appended in order, which is faster than out-of-order ingestion.
-func (inst *tsdbInstance) needsCompaction() bool {
-	h := inst.db.Head()
-	mint, maxt := h.MinTime(), h.MaxTime()
-	return mint != math.MaxInt64 && maxt-mint > blockRange.Milliseconds()*3/2
-}
-
-// compactHead compacts all in-order samples up to and including upTo, and all out-of-order samples,
-// into blocks. It returns the IDs of the new blocks. No block crosses the boundary of a block
-// range.
-//
-// Pushes continue during the compaction. compactHead waits for running queries that overlap the
-// compacted time range, and cancels them after maxReadOverlap.
-func (inst *tsdbInstance) compactHead(ctx context.Context, upTo int64) ([]ulid.ULID, error) {
-	return inst.compactHeadInSlot(ctx, upTo, nil)
-}
-
-// compactHeadInSlot is like compactHead, but acquires the slot for each step, and releases it while it
-// waits. The caller must release the slot afterwards.
-func (inst *tsdbInstance) compactHeadInSlot(
-	ctx context.Context, upTo int64, slot *compactionSlot,
-) (created []ulid.ULID, err error) {
-	ctx, span := inst.tenant.ing.opts.Tracing.Task(ctx, "ingester.compact_head")
-	defer func() {
-		span.String("tenant", inst.tenant.id)
-		span.Int("up_to_ms", upTo)
-		span.Int("blocks", int64(len(created)))
-		span.Fail(err)
-		span.End()
-	}()
-
-	select {
-	case inst.compactLock <- struct{}{}:
-	default:
-		slot.release() // The holder of the lock may be waiting for a read or for a slot.
-		inst.compactLock <- struct{}{}
-	}
-	defer func() { <-inst.compactLock }()
-	inst.compacting.Store(true)
-	defer inst.compacting.Store(false)
-	defer inst.tenant.ing.gc.begin()()
-	defer inst.watchCompaction(slot)()
-
-	m := inst.tenant.ing.metrics
-	before := inst.db.Blocks()
-	releaseBackfill := inst.beginBackfillCompaction(upTo)
-	defer func() {
-		for _, b := range inst.db.Blocks() {
-			if !slices.ContainsFunc(before, func(old *tsdb.Block) bool { return old.Meta().ULID == b.Meta().ULID }) {
-				created = append(created, b.Meta().ULID)
-			}
-		}
-		if err != nil {
-			m.headCompactions.WithLabelValues("failed").Inc()
-			return
-		}
-		releaseBackfill()
-		inst.releaseHistograms()
-		m.headCompactions.WithLabelValues("ok").Inc()
-		inst.lastFlush.Store(inst.tenant.ing.now().UnixMilli())
-	}()
-
-	// A series that has left the head and returned has two references in the logs. After a replay, the WAL
-	// checkpoint of an in-order compaction drops the record of the second reference, even if the WBL still uses
-	// it. The next replay would ignore these samples, so they must be in a block before the first checkpoint.
-	if inst.oooReplayed {
-		if err := inst.compactOOO(ctx, slot); err != nil {
-			return created, err
-		}
-		inst.oooReplayed = false
-	}
-
-	for more := true; more; {
-		if err := ctx.Err(); err != nil {
-			return created, err
-		}
-		if inst.db.Head().MinTime() <= upTo { // Otherwise, there is no work to queue for.
-			if err := slot.acquire(ctx); err != nil {
-				return created, err
-			}
-		}
-		if more, err = inst.compactRange(upTo); err != nil {
-			return created, err
-		}
-	}
-	return created, inst.compactOOO(ctx, slot)
-}
-
-// compactOOO compacts all out-of-order samples of the head into blocks, and removes them from the WBL.
-func (inst *tsdbInstance) compactOOO(ctx context.Context, slot *compactionSlot) error {
-	if inst.oooPending.Load() {
-		if err := slot.acquire(ctx); err != nil {
-			return err
-		}
-	}
-	defer inst.progress.beginStep()()
-	if !inst.takeOOOPending() {
-		return nil
-	}
-	defer inst.oooPause.end() // The compaction may write no block.
-	err := inst.db.CompactOOOHead(ctx)
-	if err != nil {
-		inst.oooPending.Store(true)
-	}
-	return err
-}
-
-// compactRange compacts the oldest block range of the TSDB head into one block. It includes only
-// in-order samples with timestamps up to upTo. It reports whether more ranges may need compaction.
-func (inst *tsdbInstance) compactRange(upTo int64) (more bool, err error) {
-	defer inst.progress.beginStep()()
-	head := inst.db.Head()
-	// No in-order sample may enter the range once the compaction has started to read it. The range
-	// is therefore chosen, and the head's minimum valid time raised, while no appender is open.
-	// Later samples for the range go to the WBL and into a separate block, so they are still
-	// accepted within the out-of-order window. The start of the range is also read under the lock,
-	// because a running push may lower it when it commits.
-	inst.appendMu.Lock()
-	mint := head.MinTime()
-	maxt := min(upTo, rangeEnd(mint))
-	if inst.broken != nil || mint > min(upTo, inst.maxTime.Load()) {
-		defer inst.appendMu.Unlock()
-		return false, inst.broken
-	}
-	inst.setMinValidTime(maxt + 1)
-	inst.lowestSinceCompaction = math.MaxInt64
-	inst.appendMu.Unlock()
-
-	defer inst.guardChunkFiles()()
-	// The compaction needs no isolation, because all samples in the range are committed.
-	if err := inst.db.CompactHead(tsdb.NewRangeHeadWithIsolationDisabled(head, mint, maxt)); err != nil {
-		return false, err
-	}
-
-	inst.appendMu.Lock()
-	defer inst.appendMu.Unlock()
-	inst.setMinValidTime(maxt + 1) // Truncation also sets this bound, and may have lowered it.
-	if head.MinTime() <= mint {
-		return false, fmt.Errorf("head compaction of [%d, %d] did not advance the head's minimum time, so the "+
-			"compacted samples are still in memory", mint, maxt)
-	}
-	return true, nil
-}
-
-// setMinValidTime raises the minimum timestamp for in-order samples. The caller must hold appendMu.
-func (inst *tsdbInstance) setMinValidTime(t int64) {
-	inst.minValidTime = max(inst.minValidTime, t)
-	inst.db.Head().SetMinValidTime(inst.minValidTime)
-}
-
-// checkTruncation returns errTruncating if a running truncation of the TSDB head could hide newly
-// committed samples from queries. The arguments are the lowest and highest timestamps of the
-// samples to commit. The caller must hold appendMu.
-func (inst *tsdbInstance) checkTruncation(lowest, highest int64) error {
-	if !inst.compacting.Load() || lowest > highest {
-		return nil
-	}
-	if inst.db.Head().MinTime() >= inst.minValidTime { // The truncation has started.
-		lowest, highest = min(lowest, inst.lowestSinceCompaction), max(highest, inst.maxTime.Load())
-	}
-	// A head truncation raises the head's minimum time to the oldest chunk that its garbage
-	// collection saw, but at most to one hour before the newest sample. Samples that are committed
-	// after the garbage collection are therefore only safe if they all lie within one hour.
-	if highest-lowest <= blockRange.Milliseconds()/2 {
-		return nil
-	}
-	return errTruncating
-}
-
-// rangeEnd returns the last millisecond of the block range that contains t.
-func rangeEnd(t int64) int64 {
-	width := blockRange.Milliseconds()
-	return t - (t%width+width)%width + width - 1 // The remainder of a negative t is negative.
-}
-
-// takeOOOPending reports whether the head has out-of-order samples to compact. If so, it clears the
-// oooPending flag and begins an oooPause, which the caller must end.
-func (inst *tsdbInstance) takeOOOPending() bool {
-	// A push sets the flag and then commits, both under appendMu. If the flag were cleared between
-	// these two steps, the samples of that commit would be missed.
-	inst.appendMu.Lock()
-	defer inst.appendMu.Unlock()
-	inst.lowestSinceCompaction = math.MaxInt64
-	inst.histograms.compactingOOO += inst.histograms.ooo.Bytes
-	inst.histograms.ooo = serieslimit.OOOHistograms{}
-	pending := inst.oooPending.Swap(false)
-	if pending {
-		inst.oooPause.begin()
-	}
-	return pending
 }

@@ -161,7 +161,7 @@ func TestFlushWaitsForTheManifest(t *testing.T) {
 // an upload starts.
 func stallUploads(f *fixture) (entered <-chan struct{}) {
 	began := make(chan struct{}, 10)
-	f.shipper.Upload = func(ctx context.Context, _ bucket.Bucket, _, _, _ string) (manifest.Block, error) {
+	f.maintenance.shipper.Upload = func(ctx context.Context, _ bucket.Bucket, _, _, _ string) (manifest.Block, error) {
 		began <- struct{}{}
 		<-ctx.Done()
 		return manifest.Block{}, ctx.Err()
@@ -281,18 +281,18 @@ func TestHeadCompactionIncludesOlderSamplesOfRunningPush(t *testing.T) {
 	inst := f.tenants.byID["a"].tryAcquire()
 	defer inst.release()
 
-	inst.appendMu.Lock()
+	inst.appender.mu.Lock()
 	done := make(chan error, 1)
 	go func() {
-		_, err := inst.compactHead(context.Background(), t0)
+		_, err := inst.compactor.compact(context.Background(), t0)
 		done <- err
 	}()
-	require.Eventually(t, inst.compacting.Load, 10*time.Second, time.Millisecond)
+	require.Eventually(t, inst.compactor.running.Load, 10*time.Second, time.Millisecond)
 	app := inst.db.AppenderV2(t.Context())
 	_, err := app.Append(0, named("y"), 0, t0-1000, 2, nil, nil, storage.AOptions{})
 	require.NoError(t, err)
 	require.NoError(t, app.Commit())
-	inst.appendMu.Unlock()
+	inst.appender.mu.Unlock()
 	require.NoError(t, <-done)
 	require.Equal(t, floatsOf(2, t0-1000), f.read()[`{__name__="y"}`])
 }

@@ -31,10 +31,10 @@ func isFarFuture(t int64, now time.Time) bool { return t > now.Add(maxClockSkew)
 // flushEnd returns the timestamp up to which a flush writes the TSDB head to blocks. This is
 // normally the timestamp of the newest sample. If that sample is slightly in the future, the flush
 // ends at the current time instead, because more samples will still arrive for the time in between.
-func (inst *tsdbInstance) flushEnd(now time.Time) int64 {
+func (a *appender) flushEnd(now time.Time) int64 {
 	// Samples far in the future are flushed too, because they would otherwise stay in memory for a
 	// long time.
-	if highest := inst.maxTime.Load(); isFarFuture(highest, now) || highest < now.UnixMilli() {
+	if highest := a.maxTime.Load(); isFarFuture(highest, now) || highest < now.UnixMilli() {
 		return highest
 	}
 	return now.UnixMilli()
@@ -48,11 +48,11 @@ func (p *pusher) checkFuture(t int64) error {
 		return nil
 	}
 
-	ing := p.instance.tenant.ing
+	ing := p.appender.tenant.ing
 	now := ing.now()
 	if !ing.opts.ClockCheck.Trusts(now) {
 		p.futureLimit = math.MaxInt64
-		p.instance.lastFarFuture = now
+		p.appender.lastFarFuture = now
 		return nil
 	}
 	return unavailable(fmt.Errorf("sample timestamp %s is far ahead of this ingester's clock (%s); check the "+
@@ -62,29 +62,29 @@ func (p *pusher) checkFuture(t int64) error {
 
 // blockedByFutureSamples reports whether the TSDB rejected a sample at time t as too old only
 // because the head contains samples far in the future. This can happen because the TSDB measures
-// age relative to its newest sample. The caller must hold appendMu.
-func (inst *tsdbInstance) blockedByFutureSamples(t int64, appendErr error) bool {
+// age relative to its newest sample. The caller must hold appender.mu.
+func (a *appender) blockedByFutureSamples(t int64, appendErr error) bool {
 	if !errors.Is(appendErr, storage.ErrTooOldSample) && !errors.Is(appendErr, storage.ErrOutOfBounds) &&
 		!errors.Is(appendErr, storage.ErrOutOfOrderSample) {
 		return false
 	}
 
-	now, window := inst.tenant.ing.now(), inst.tenant.ing.limits.OutOfOrderTimeWindow(inst.tenant.id)
-	return isFarFuture(max(inst.maxTime.Load(), inst.minValidTime), now) &&
+	now, window := a.tenant.ing.now(), a.tenant.ing.limits.OutOfOrderTimeWindow(a.tenant.id)
+	return isFarFuture(max(a.maxTime.Load(), a.minValidTime), now) &&
 		t >= now.Add(-max(window, blockRange/2)).UnixMilli()
 }
 
 // resetHead recovers a tenant from samples with timestamps far in the future. Such samples raise
 // the maximum time of the TSDB head, so that current samples are rejected as too old. That time
 // never decreases, so resetHead compacts the head into blocks and reopens the TSDB with an empty
-// head. The caller must hold appendMu.
+// head. The caller must hold appender.mu.
 func (t *tenantDB) resetHead(inst *tsdbInstance) {
 	now := t.ing.now()
 	// A reset deletes no samples, so it may run while clock skew is suspected, which can last for
 	// hours after a clock correction on a single node. It is skipped only if future samples are
 	// also still arriving. The local clock may then be behind, and the next such sample would cause
 	// the same problem again.
-	if now.Sub(inst.lastFarFuture).Abs() < farFutureQuietPeriod && !t.ing.opts.ClockCheck.Trusts(now) {
+	if now.Sub(inst.appender.lastFarFuture).Abs() < farFutureQuietPeriod && !t.ing.opts.ClockCheck.Trusts(now) {
 		return
 	}
 
@@ -93,7 +93,7 @@ func (t *tenantDB) resetHead(inst *tsdbInstance) {
 	if t.restart(inst, inst.flushAndClose) {
 		t.ing.log.Warn(
 			"samples with far-future timestamps cause current samples to be rejected as too old, compacting the TSDB "+
-				"head to recover", "tenant", t.id, "newest", time.UnixMilli(inst.maxTime.Load()).UTC())
+				"head to recover", "tenant", t.id, "newest", time.UnixMilli(inst.appender.maxTime.Load()).UTC())
 	}
 }
 
@@ -104,7 +104,7 @@ func (t *tenantDB) resetHead(inst *tsdbInstance) {
 // An error or a crash during the call loses no samples, because the WAL is discarded only after the
 // blocks are written.
 func (inst *tsdbInstance) flushAndClose(ctx context.Context) error {
-	_, err := inst.compactHead(ctx, inst.maxTime.Load())
+	_, err := inst.compactor.compact(ctx, inst.appender.maxTime.Load())
 	if err = errors.Join(err, inst.closeClean()); err != nil {
 		return err
 	}

@@ -49,7 +49,7 @@ func TestFarFutureSamplesDoNotBlockTenant(t *testing.T) {
 		},
 		"SIGKILL after the head compaction": func(f *fixture) {
 			inst := f.tenants.byID["a"].instance
-			_, err := inst.compactHead(f.t.Context(), inst.maxTime.Load())
+			_, err := inst.compactor.compact(f.t.Context(), inst.appender.maxTime.Load())
 			require.NoError(f.t, err)
 			image := tsdbtest.CrashImage(f.t, f.dir)
 			f.stop()
@@ -58,7 +58,7 @@ func TestFarFutureSamplesDoNotBlockTenant(t *testing.T) {
 		},
 		"SIGKILL after the blocks are marked": func(f *fixture) {
 			inst := f.tenants.byID["a"].instance
-			_, err := inst.compactHead(f.t.Context(), inst.maxTime.Load())
+			_, err := inst.compactor.compact(f.t.Context(), inst.appender.maxTime.Load())
 			require.NoError(f.t, err)
 			image := tsdbtest.CrashImage(f.t, f.dir)
 			require.NoError(f.t, markOutOfOrder(filepath.Join(image, "a"), ms(testStart)))

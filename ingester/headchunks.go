@@ -13,28 +13,28 @@ import (
 )
 
 // guardChunkFiles keeps pushes from creating the first head chunk file during the next head truncation. The
-// caller must hold compactLock, and must call release after the truncation.
+// caller must hold headCompactor.lock, and must call release after the truncation.
 //
 // If a truncation deletes all head chunk files, Prometheus resets the file number without excluding writers. A
 // concurrent write then panics, or later chunks get references to a file that does not exist. Only
 // out-of-order samples make a push write a chunk. A TSDB that has created a file since it was opened needs no
 // pause, because Prometheus never deletes the file that it is writing.
-func (inst *tsdbInstance) guardChunkFiles() (release func()) {
+func (c *headCompactor) guardChunkFiles() (release func()) {
 	// The pause starts with the garbage collection, so that pushes continue while the truncation waits for queries.
-	inst.onGC.once.Store(new(func() {
-		inst.appendMu.Lock()
-		defer inst.appendMu.Unlock()
-		newest, err := newestChunkFile(inst.tenant.dir)
-		if err != nil {
-			inst.tenant.ing.log.Warn("listing head chunk files failed", "tenant", inst.tenant.id, "err", err)
-		}
-		if newest == "" || newest == inst.chunkFileAtOpen {
-			inst.oooPause.begin()
-		}
+	c.onGC.once.Store(new(func() {
+		c.inst.appender.betweenAppends(func() {
+			newest, err := newestChunkFile(c.tenant.dir)
+			if err != nil {
+				c.tenant.ing.log.Warn("listing head chunk files failed", "tenant", c.tenant.id, "err", err)
+			}
+			if newest == "" || newest == c.chunkFileAtOpen {
+				c.oooPause.begin()
+			}
+		})
 	}))
 	return func() {
-		inst.onGC.once.Store(nil)
-		inst.oooPause.end()
+		c.onGC.once.Store(nil)
+		c.oooPause.end()
 	}
 }
 

@@ -41,7 +41,7 @@ func TestFirstHeadChunkDuringTruncationKeepsSamples(t *testing.T) {
 	require.FileExists(t, path(1))
 
 	go func() {
-		_, err := inst.compactHead(t.Context(), ms(testStart))
+		_, err := inst.compactor.compact(t.Context(), ms(testStart))
 		done <- err
 	}()
 	poll.Until(t, func() bool { return !fsutil.Exists(path(1)) }, time.Minute, 0)
@@ -63,12 +63,12 @@ func TestTruncationPausesOnlyUntilFirstHeadChunk(t *testing.T) {
 	f.push(new(batch).floats(named("x"), 1, ms(testStart)))
 	inst := f.openInstance()
 	pauses := func() bool {
-		inst.compactLock <- struct{}{}
-		defer func() { <-inst.compactLock }()
-		defer inst.guardChunkFiles()()
-		require.False(t, inst.oooPause.running())
-		inst.onGC.PostDeletion(nil)
-		return inst.oooPause.running()
+		inst.compactor.lock <- struct{}{}
+		defer func() { <-inst.compactor.lock }()
+		defer inst.compactor.guardChunkFiles()()
+		require.False(t, inst.compactor.oooPause.running())
+		inst.compactor.onGC.PostDeletion(nil)
+		return inst.compactor.oooPause.running()
 	}
 
 	require.True(t, pauses())

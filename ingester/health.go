@@ -40,13 +40,13 @@ func (i *Ingester) CheckWrites() error { return i.writes.Check() }
 func (i *Ingester) CheckBlocks() error {
 	var uncompacted, stuck, blocked, unshipped, corrupt int
 	for inst := range i.tenants.openInstances() {
-		if inst.compactionRetryAt.Load() != 0 {
+		if inst.compactor.retryAt.Load() != 0 {
 			uncompacted++
 		}
-		if inst.progress.stuck() {
+		if inst.compactor.progress.stuck() {
 			stuck++
 		}
-		if inst.progress.blocked() {
+		if inst.compactor.progress.blocked() {
 			blocked++
 		}
 		if !inst.blocks.NextShip().IsZero() {

@@ -39,7 +39,9 @@ func TestCheckSpaceIsRelativeToTheVolumeSize(t *testing.T) {
 func TestCheckBlocksReportsFailedCompactionsAndUploads(t *testing.T) {
 	f := newFixture(t)
 	var writable atomic.Bool
-	f.shipper.Upload = func(ctx context.Context, b bucket.Bucket, tenant, dir, writer string) (manifest.Block, error) {
+	f.maintenance.shipper.Upload = func(
+		ctx context.Context, b bucket.Bucket, tenant, dir, writer string,
+	) (manifest.Block, error) {
 		if !writable.Load() {
 			return manifest.Block{}, errors.New("access denied")
 		}
@@ -97,7 +99,7 @@ func TestCheckBlocksReportsStuckCompaction(t *testing.T) {
 	defer finish()
 	f.pushAt("a", 0)
 	inst := f.openInstance()
-	p := inst.progress
+	p := &inst.compactor.progress
 	f.await(func() bool { return len(inst.db.Blocks()) == 1 && p.blockedSince.Load() != nil })
 	require.NoError(t, f.CheckBlocks())
 

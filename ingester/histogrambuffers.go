@@ -40,7 +40,7 @@ var errHistogramsFull = errors.New("the tenant's recent native histograms use to
 	"head compaction; the operator can raise max_global_series_per_user")
 
 // histogramBuffers tracks the memory of a head's histogram samples, which the size of the series omits. See
-// docs/decisions/0074-ingesters-defer-samples-that-do-not-fit.md. appendMu guards all fields but relief.
+// docs/decisions/0074-ingesters-defer-samples-that-do-not-fit.md. appender.mu guards all fields but relief.
 type histogramBuffers struct {
 	budget int64 // 0 if there is no limit
 
@@ -56,10 +56,10 @@ type histogramBuffers struct {
 }
 
 // measureHistograms updates the budget, and measures the head after each quarter of it. The caller must
-// hold appendMu.
-func (inst *tsdbInstance) measureHistograms() (err error) {
-	h, ing := &inst.histograms, inst.tenant.ing
-	if h.budget = inst.limiter.SampleBudget(); h.budget == 0 {
+// hold appender.mu.
+func (a *appender) measureHistograms() (err error) {
+	h, ing := &a.histograms, a.tenant.ing
+	if h.budget = a.limiter.SampleBudget(); h.budget == 0 {
 		h.relief.Store(reliefNone)
 		return nil
 	}
@@ -69,28 +69,28 @@ func (inst *tsdbInstance) measureHistograms() (err error) {
 	}
 
 	now := ing.now()
-	if h.unmeasured >= h.budget/4 && (now.Sub(h.measuredAt) < mmapInterval || inst.compacting.Load()) {
-		if inst.oooPause.running() { // No chunk may be written. See guardChunkFiles.
+	if h.unmeasured >= h.budget/4 && (now.Sub(h.measuredAt) < mmapInterval || a.inst.compactor.running.Load()) {
+		if a.inst.compactor.oooPause.running() { // No chunk may be written. See guardChunkFiles.
 			if h.unmeasured < h.budget {
 				return nil
 			}
 			return errOOOPaused
 		}
-		inst.db.ForceHeadMMap()
+		a.db.ForceHeadMMap()
 	}
-	if h.openChunks, err = inst.limiter.OpenChunkBytes(); err != nil {
+	if h.openChunks, err = a.limiter.OpenChunkBytes(); err != nil {
 		return fmt.Errorf("measure the open histogram chunks: %w", err)
 	}
-	chunks := inst.counters.HeadChunks() - freeChunksPerSeries*int64(inst.db.Head().NumSeries())
+	chunks := a.counters.HeadChunks() - freeChunksPerSeries*int64(a.db.Head().NumSeries())
 	h.chunkRefs = max(0, chunks) * serieslimit.ChunkRefBytes
 	h.measuredAt, h.unmeasured = now, 0
 	return nil
 }
 
 // admitHistograms returns errHistogramsFull if the tenant has used its budget. It requests a head compaction
-// earlier than that, so that slow growth defers no sample. The caller must hold appendMu.
-func (inst *tsdbInstance) admitHistograms() error {
-	h := &inst.histograms
+// earlier than that, so that slow growth defers no sample. The caller must hold appender.mu.
+func (a *appender) admitHistograms() error {
+	h := &a.histograms
 	if h.budget == 0 {
 		return nil
 	}
@@ -104,11 +104,11 @@ func (inst *tsdbInstance) admitHistograms() error {
 		relief = reliefOutOfOrder
 	case used > h.budget:
 		relief = reliefFlush
-	case inst.db.Head().MinTime() < inst.maxTime.Load()-2*keptSpan.Milliseconds():
+	case a.db.Head().MinTime() < a.maxTime.Load()-2*keptSpan.Milliseconds():
 		relief = reliefOldSamples
 	}
 	if h.relief.Swap(relief) < relief {
-		wake(inst.tenant.ing.compactionWake)
+		wake(a.tenant.ing.maintenance.compactionWake)
 	}
 
 	if used > h.budget {
@@ -118,28 +118,28 @@ func (inst *tsdbInstance) admitHistograms() error {
 }
 
 // reliefEnd reports whether an early head compaction is due, and returns its last in-order timestamp.
-func (inst *tsdbInstance) reliefEnd(now time.Time) (end int64, due bool) {
-	relief := inst.histograms.relief.Load()
+func (c *headCompactor) reliefEnd(now time.Time) (end int64, due bool) {
+	relief := c.inst.appender.histograms.relief.Load()
 	if relief == reliefNone {
 		return 0, false
 	}
-	delay := time.Duration(len(inst.db.Blocks())) * reliefDelayPerBlock
-	due = now.Sub(time.UnixMilli(inst.lastFlush.Load())).Abs() >= delay
+	delay := time.Duration(len(c.db.Blocks())) * reliefDelayPerBlock
+	due = now.Sub(time.UnixMilli(c.lastFlush.Load())).Abs() >= delay
 	switch relief {
 	case reliefFlush:
-		return inst.flushEnd(now), due
+		return c.inst.appender.flushEnd(now), due
 	case reliefOldSamples:
-		return inst.flushEnd(now) - keptSpan.Milliseconds(), due
+		return c.inst.appender.flushEnd(now) - keptSpan.Milliseconds(), due
 	default:
 		return math.MinInt64, due
 	}
 }
 
 // releaseHistograms records that a head compaction has succeeded.
-func (inst *tsdbInstance) releaseHistograms() {
-	inst.appendMu.Lock()
-	defer inst.appendMu.Unlock()
-	h := &inst.histograms
+func (a *appender) releaseHistograms() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	h := &a.histograms
 	h.compactingOOO, h.measuredAt = 0, time.Time{}
 	h.relief.Store(reliefNone)
 }

@@ -70,7 +70,7 @@ func TestHistogramSamplesAreBounded(t *testing.T) {
 			push(0)
 			inst := f.tenants.get("a").tryAcquire()
 			inst.release()
-			inst.compactionRetryAt.Store(ms(testStart) + 1)
+			inst.compactor.retryAt.Store(ms(testStart) + 1)
 
 			before, round := heapAfterGC(), 1
 			for round < c.rounds && push(round) == 0 {
@@ -86,7 +86,7 @@ func TestHistogramSamplesAreBounded(t *testing.T) {
 			f.clock.advance(time.Minute)
 			poll.Until(t, func() bool {
 				var compactions sync.WaitGroup
-				f.startHousekeeping(t.Context(), &compactions)
+				f.maintenance.startHousekeeping(t.Context(), &compactions)
 				compactions.Wait()
 				return push(round) == 0
 			}, time.Minute, 10*time.Millisecond)
@@ -135,7 +135,7 @@ func TestSlowGrowthCompactsEarlyWithoutDeferring(t *testing.T) {
 		require.Zero(t, pushHistograms(f, 20, ms(f.clock.now()), func() ingesterapi.Histogram {
 			return ingesterapi.Histogram{H: &histogram.Histogram{Schema: round % 2}}
 		}))
-		f.compactOneRange(t.Context(), f.tenants.get("a"))
+		f.maintenance.compactOneRange(t.Context(), f.tenants.get("a"))
 	}
 	require.Positive(t, testutil.ToFloat64(f.metrics.headCompactions.WithLabelValues("ok")))
 	require.Len(t, f.read()[named("0").String()], 100)

@@ -18,7 +18,7 @@ import (
 // the background loop has started.
 func (f *fixture) housekeep(ctx context.Context) {
 	var compactions sync.WaitGroup
-	f.startHousekeeping(ctx, &compactions)
+	f.maintenance.startHousekeeping(ctx, &compactions)
 	compactions.Wait()
 	for slices.ContainsFunc(f.tenants.all(), func(t *tenantDB) bool { return t.compactionRequests.Load() > 0 }) {
 		time.Sleep(time.Millisecond)
@@ -46,12 +46,12 @@ func TestOpenReadDoesNotDelayCompactionOfOtherTenant(t *testing.T) {
 	defer q.Close()
 	f.pushAt("a", 0)
 	stalled := f.openInstance()
-	require.Eventually(t, stalled.compacting.Load, 30*time.Second, time.Millisecond)
+	require.Eventually(t, stalled.compactor.running.Load, 30*time.Second, time.Millisecond)
 
 	f.pushAt("b", 4*time.Hour)
 	f.pushAt("b", 0)
 	f.awaitCompactions(1)
-	require.True(t, stalled.compacting.Load())
+	require.True(t, stalled.compactor.running.Load())
 }
 
 func TestHeadCompactionCancelsLongRead(t *testing.T) {
@@ -87,8 +87,8 @@ func TestCompactionTurnCoversOneRange(t *testing.T) {
 	f.clock.advance(2 * time.Hour) // The tenant is now idle.
 	inst := f.openInstance()
 
-	require.True(t, f.compactOneRange(t.Context(), inst.tenant))
+	require.True(t, f.maintenance.compactOneRange(t.Context(), inst.tenant))
 	require.Len(t, inst.db.Blocks(), 1)
-	require.False(t, f.compactOneRange(t.Context(), inst.tenant))
+	require.False(t, f.maintenance.compactOneRange(t.Context(), inst.tenant))
 	require.Len(t, inst.db.Blocks(), 2)
 }

@@ -12,8 +12,11 @@
 // series, serieslimit enforces the series limits, deletions orders series deletions and samples, and
 // tsdbmetrics reads the TSDB's counters.
 //
-// Locks must be acquired in this order: tsdbInstance.compactLock, tsdbInstance.appendMu,
-// tenantDB.mu. A holder of appendMu may only try to acquire compactLock.
+// Each open TSDB is a tsdbInstance. Its appender stores a sample in the head, its headCompactor moves the sample
+// into a block, and its uploader copies that block to the bucket. The type maintenance schedules the last two.
+//
+// Locks must be acquired in this order: headCompactor.lock, appender.mu, tenantDB.mu. A holder of appender.mu
+// may only try to acquire headCompactor.lock.
 //
 // A manifest is the versioned list of a tenant's blocks and series deletions in the bucket.
 package ingester
@@ -34,7 +37,6 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/chunkstore/metricmetadata"
 	"github.com/duramendb/duramen/ingester/shipper"
 	"github.com/duramendb/duramen/ingester/wal"
 	"github.com/duramendb/duramen/internal/errkind"
@@ -74,20 +76,13 @@ type Ingester struct {
 	maxReadOverlap    time.Duration // the constant of the same name, except in tests
 
 	tenants         *tenantSet
+	maintenance     *maintenance
 	wal             *wal.Syncer
 	free            *freeSpaceGuard
 	firstUse        *firstUse
-	shipper         *shipper.Shipper
-	compactionSlots chan struct{}
-	compactions     sync.WaitGroup // started by housekeepingLoop
-	uploadSlots     chan struct{}
-	storedMetadata  *metricmetadata.Store
-	metadataFailing atomic.Bool // true if the last attempt to save metadata failed
 	tenantDeletions *tenantDeletions
-	gc              gcLimiter
 	share           cachedShare
 	oldBlocks       oldBlockPool
-	history         seriesHistory
 	unavailableErr  atomic.Pointer[error] // returned for all requests; nil while the ingester is serving
 
 	stoppedCleanly atomic.Bool
@@ -99,8 +94,7 @@ type Ingester struct {
 	pushing  atomic.Int64 // number of running pushes
 	writes   health.WriteTracker
 
-	// These channels wake the background loops before their next tick.
-	compactionWake, shipWake, deletionWake chan struct{}
+	deletionWake chan struct{} // wakes tenantDeletionLoop before its next tick
 }
 
 // New validates cfg and returns an Ingester. The Ingester rejects all requests until its Service is
@@ -125,22 +119,15 @@ func New(
 		maxReadOverlap:    maxReadOverlap,
 		free:              newFreeSpaceGuard(opts.Dir, cfg.MinFreeBytes, now),
 		firstUse:          &firstUse{dir: opts.Dir, startedAt: now().UnixMilli()},
-		shipper:           shipper.New(bkt, catalog, opts.Writer, opts.Tracing, now, log, reg),
-		compactionSlots:   make(chan struct{}, compactionConcurrency()),
-		uploadSlots:       make(chan struct{}, uploadConcurrency),
-		storedMetadata:    metricmetadata.New(bkt, limits, now, log),
 		tenantDeletions:   newTenantDeletions(bkt),
-		compactionWake:    make(chan struct{}, 1), shipWake: make(chan struct{}, 1),
-		deletionWake: make(chan struct{}, 1),
+		deletionWake:      make(chan struct{}, 1),
 	}
-	i.storedMetadata.Accounts = opts.Accounts
-	i.shipper.Upload = i.upload
 	if opts.VolumeSpace != nil {
 		i.free.space = opts.VolumeSpace
 	}
 
 	i.setUnavailable(errStarting)
-	i.tenants = newTenantSet(i)
+	i.tenants, i.maintenance = newTenantSet(i), newMaintenance(i, bkt, reg)
 	i.wal = wal.NewSyncer(wal.SyncerOptions{
 		Dir:        opts.Dir,
 		OnCommit:   cfg.WALSync == SyncCommit,
@@ -173,7 +160,7 @@ func (i *Ingester) starting(ctx context.Context) error {
 		return err
 	}
 	i.loadDeletionMarkers()
-	i.recordSeriesCounts()
+	i.maintenance.recordSeriesCounts()
 	i.unavailableErr.Store(nil)
 	return nil
 }
@@ -181,14 +168,7 @@ func (i *Ingester) starting(ctx context.Context) error {
 func (i *Ingester) running(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return i.wal.Run(ctx) })
-	g.Go(func() error { return i.housekeepingLoop(ctx) })
-	g.Go(func() error { return i.shipLoop(ctx) })
-	g.Go(func() error {
-		for range service.Ticks(ctx, service.Schedule{Interval: metadataSaveInterval}) {
-			i.saveMetadata(ctx)
-		}
-		return ctx.Err()
-	})
+	g.Go(func() error { return i.maintenance.run(ctx) })
 	g.Go(func() error { return i.tenantDeletionLoop(ctx) })
 	return g.Wait()
 }
@@ -199,13 +179,8 @@ func (i *Ingester) stopping(error) error {
 	served := i.checkServing() == nil
 	i.setUnavailable(errStopping)
 	err := errors.Join(i.tenants.stop(), i.wal.Close())
-	i.compactions.Wait()
+	i.maintenance.finish()
 	i.stoppedCleanly.Store(served && err == nil)
-
-	// An unavailable bucket must not delay the shutdown for long.
-	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
-	defer cancel()
-	i.saveMetadata(ctx)
 	return err
 }
 
@@ -251,14 +226,6 @@ func (i *Ingester) syncFailed(dirs []string, err error) {
 			t.fail(inst, err)
 			inst.release()
 		}
-	}
-}
-
-// wake signals a background loop without blocking.
-func wake(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
 	}
 }
 

@@ -32,7 +32,7 @@ func (c canceledWhen) Err() error {
 func (f *fixture) interruptCompaction(upTo int64) {
 	inst := f.openInstance()
 	ctx := canceledWhen{f.t.Context(), func() bool { return inst.db.Head().MinTime() > upTo }}
-	if _, err := inst.compactHead(ctx, upTo); !errors.Is(err, context.Canceled) {
+	if _, err := inst.compactor.compact(ctx, upTo); !errors.Is(err, context.Canceled) {
 		require.NoError(f.t, err)
 	}
 }
@@ -40,7 +40,7 @@ func (f *fixture) interruptCompaction(upTo int64) {
 func TestInterruptedCompactionKeepsOutOfOrderSamplesOfReturnedSeries(t *testing.T) {
 	f, start := newFixture(t), ms(testStart)
 	first := f.push(new(batch).floats(named("x"), 1, start)).Refs[0]
-	_, err := f.openInstance().compactHead(t.Context(), start)
+	_, err := f.openInstance().compactor.compact(t.Context(), start)
 	require.NoError(t, err)
 	require.NotEqual(t, first, f.push(new(batch).floats(named("x"), 1, start+20)).Refs[0])
 	f.push(new(batch).floats(named("x"), 1, start+10))
@@ -100,14 +100,15 @@ func TestRandomInterruptionsKeepSamples(t *testing.T) {
 			require.Empty(t, f.push(new(batch).floats(named(fmt.Sprint("x", random.IntN(3))), 1, ts...)).Rejected)
 			want := f.read()
 
-			switch upTo := min(f.openInstance().maxTime.Load(), now-random.Int64N(2)*minuteMs); random.IntN(6) {
+			upTo := min(f.openInstance().appender.maxTime.Load(), now-random.Int64N(2)*minuteMs)
+			switch random.IntN(6) {
 			case 0:
 				f.crash()
 				f.start()
 			case 1:
 				f.restart()
 			case 2:
-				_, err := f.openInstance().compactHead(t.Context(), upTo)
+				_, err := f.openInstance().compactor.compact(t.Context(), upTo)
 				require.NoError(t, err)
 			case 3:
 				f.interruptCompaction(upTo)

@@ -338,7 +338,7 @@ func (inst *tsdbInstance) logEnds(recorded map[string]logPosition) (map[string]l
 // that was just opened and synced.
 func (inst *tsdbInstance) recordOpen() (err error) {
 	r, _ := inst.inventoryRecord(&inventoryRecord{})
-	if inst.logsRecorded = r.OldestInMemory != everythingShipped; inst.logsRecorded {
+	if inst.appender.logsRecorded = r.OldestInMemory != everythingShipped; inst.appender.logsRecorded {
 		if err = inst.addLogs(r, &inventoryRecord{}); err != nil {
 			return err
 		}
@@ -354,36 +354,36 @@ func (inst *tsdbInstance) recordOpen() (err error) {
 
 // recordLogs adds the WAL to the tenant's inventory (the list of expected files), so that a missing
 // WAL is reported as data loss from now on. It runs before the first sample enters an empty head.
-// The caller must hold appendMu.
-func (inst *tsdbInstance) recordLogs() (err error) {
-	r, _ := inst.inventoryRecord(inst.tenant.inventory.current())
-	if r.Logs, err = inst.logEnds(map[string]logPosition{wal.DirName: {}}); err != nil {
+// The caller must hold appender.mu.
+func (a *appender) recordLogs() (err error) {
+	r, _ := a.inst.inventoryRecord(a.tenant.inventory.current())
+	if r.Logs, err = a.inst.logEnds(map[string]logPosition{wal.DirName: {}}); err != nil {
 		return err
 	}
 	for name, end := range r.Logs {
 		// Only the name of the segment is made durable here, so its size must not be recorded.
 		r.Logs[name] = logPosition{Segment: end.Segment}
-		if err := fsutil.SyncDir(filepath.Join(inst.tenant.dir, name)); err != nil {
+		if err := fsutil.SyncDir(filepath.Join(a.tenant.dir, name)); err != nil {
 			return err
 		}
 	}
-	err = inst.tenant.inventory.store(inst, r)
-	inst.logsRecorded = err == nil
+	err = a.tenant.inventory.store(a.inst, r)
+	a.logsRecorded = err == nil
 	return err
 }
 
 // recordFlush records that the tenant's WAL is no longer needed, so that an operator can delete the
 // WAL without the ingester reporting data loss. The record survives a crash. recordFlush does
 // nothing unless all samples have been flushed to blocks.
-func (inst *tsdbInstance) recordFlush() {
-	inst.appendMu.Lock()
-	defer inst.appendMu.Unlock()
-	r, _ := inst.inventoryRecord(inst.tenant.inventory.current())
-	if r.OldestInMemory != everythingShipped || inst.broken != nil {
+func (a *appender) recordFlush() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	r, _ := a.inst.inventoryRecord(a.tenant.inventory.current())
+	if r.OldestInMemory != everythingShipped || a.broken != nil {
 		return
 	}
-	inst.logsRecorded = false
-	inst.tenant.logRefreshFailure(inst.tenant.inventory.store(inst, r))
+	a.logsRecorded = false
+	a.tenant.logRefreshFailure(a.tenant.inventory.store(a.inst, r))
 }
 
 // finalRecord returns the list of files that the tenant's directory must contain after a clean

@@ -34,19 +34,19 @@ const recordLossTimeout = 5 * time.Second
 // In a cluster, it calls Options.ReportLoss, so that queries read the affected time range from other
 // zones. Without replication, no other copy exists, so it arranges for queries over that range to
 // return a warning.
-func (inst *tsdbInstance) reportLoss() error {
-	opts := &inst.tenant.ing.opts
-	for i := range inst.report.LostWAL {
-		recorded := filepath.Join(inst.report.LostWAL[i].Backup, lossRecordedFile)
+func (u *uploader) reportLoss() error {
+	opts := &u.tenant.ing.opts
+	for i := range u.inst.report.LostWAL {
+		recorded := filepath.Join(u.inst.report.LostWAL[i].Backup, lossRecordedFile)
 		if fsutil.Exists(recorded) {
 			continue
 		}
 		if opts.ReportLoss == nil || !opts.Replicated() {
-			inst.lossUnrecorded.Store(true)
+			u.lossUnrecorded.Store(true)
 			continue
 		}
 
-		err := opts.ReportLoss("files of tenant " + inst.tenant.id + " are corrupt or missing")
+		err := opts.ReportLoss("files of tenant " + u.tenant.id + " are corrupt or missing")
 		if err == nil {
 			err = fsutil.WriteFile(recorded, []byte("The loss was reported to the cluster.\n"))
 		}
@@ -59,12 +59,12 @@ func (inst *tsdbInstance) reportLoss() error {
 
 // reportQuarantine reports the corrupt blocks that may not be in the bucket as a loss, once per process. The
 // other zones then upload their replicas. Without replicas, it returns an error for such a block.
-func (inst *tsdbInstance) reportQuarantine() error {
-	t, opts := inst.tenant, &inst.tenant.ing.opts
+func (u *uploader) reportQuarantine() error {
+	t, opts := u.tenant, &u.tenant.ing.opts
 	if opts.ReportLoss == nil || !opts.Replicated() {
-		return inst.checkQuarantine(math.MinInt64, math.MaxInt64)
+		return u.inst.checkQuarantine(math.MinInt64, math.MaxInt64)
 	}
-	for _, q := range inst.blocks.Lost() {
+	for _, q := range u.inst.blocks.Lost() {
 		if _, reported := t.ing.reportedBlocks.Load(q.ULID); reported {
 			continue
 		}
@@ -79,22 +79,22 @@ func (inst *tsdbInstance) reportQuarantine() error {
 // recordLossAtStart writes the time range of a tenant's lost samples to its manifest, so that queries
 // over that range return a warning. It runs before the ingester serves queries. A failed write is
 // retried with each block upload.
-func (i *Ingester) recordLossAtStart(ctx context.Context, inst *tsdbInstance) {
-	if !inst.lossUnrecorded.Load() {
+func (u *uploader) recordLossAtStart(ctx context.Context) {
+	if !u.lossUnrecorded.Load() {
 		return
 	}
-
 	ctx, cancel := context.WithTimeout(ctx, recordLossTimeout)
 	defer cancel()
-	err := i.checkUploadAllowed(ctx, inst.tenant)
+
+	err := u.tenant.ing.checkUploadAllowed(ctx, u.tenant)
 	if err == nil {
-		err = i.recordPendingLoss(ctx, inst)
+		err = u.recordPendingLoss(ctx)
 	}
 	if err != nil {
-		i.log.Error(
+		u.tenant.ing.log.Error(
 			"failed to record a data loss in the tenant's block manifest, will retry; until then, queries of "+
 				"that time range fail",
-			"tenant", inst.tenant.id, "err", err)
+			"tenant", u.tenant.id, "err", err)
 	}
 }
 
@@ -102,31 +102,31 @@ func (i *Ingester) recordLossAtStart(ctx context.Context, inst *tsdbInstance) {
 // that queries over these ranges return a warning. The ranges are stored in the tenant's manifest,
 // next to its list of blocks. It does nothing if they are already recorded, or if other replicas
 // have the samples.
-func (i *Ingester) recordPendingLoss(ctx context.Context, inst *tsdbInstance) error {
-	if !inst.lossUnrecorded.Load() {
+func (u *uploader) recordPendingLoss(ctx context.Context) error {
+	if !u.lossUnrecorded.Load() {
 		return nil
 	}
-	id, head := inst.tenant.id, inst.db.Head()
-	err := recordLoss(ctx, i.catalog, id, inst.report.LostWAL, i.limits.OutOfOrderTimeWindow(id),
+	ing, id, head := u.tenant.ing, u.tenant.id, u.db.Head()
+	err := recordLoss(ctx, ing.catalog, id, u.inst.report.LostWAL, ing.limits.OutOfOrderTimeWindow(id),
 		head.MinTime(), head.MaxTime())
-	inst.lossUnrecorded.Store(err != nil)
+	u.lossUnrecorded.Store(err != nil)
 	return err
 }
 
 // checkUnrecordedLoss returns an error if the ingester has lost samples in [mint, maxt] and has not
 // yet recorded the loss in the bucket. Queriers need that record to warn that a result is
 // incomplete, so queries must fail until it exists.
-func (inst *tsdbInstance) checkUnrecordedLoss(mint, maxt int64) error {
-	if !inst.lossUnrecorded.Load() {
+func (u *uploader) checkUnrecordedLoss(mint, maxt int64) error {
+	if !u.lossUnrecorded.Load() {
 		return nil
 	}
-	head, window := inst.db.Head(), inst.tenant.ing.limits.OutOfOrderTimeWindow(inst.tenant.id)
-	for i := range inst.report.LostWAL {
-		lost, err := lostRange(&inst.report.LostWAL[i], window, head.MinTime(), head.MaxTime())
+	head, window := u.db.Head(), u.tenant.ing.limits.OutOfOrderTimeWindow(u.tenant.id)
+	for i := range u.inst.report.LostWAL {
+		lost, err := lostRange(&u.inst.report.LostWAL[i], window, head.MinTime(), head.MaxTime())
 		if err == nil && mint < lost.MaxTime && maxt >= lost.MinTime {
 			return errkind.New(errkind.Unavailable,
 				"samples of tenant %s in the queried time range were lost (%s); such queries fail until the ingester "+
-					"has recorded the loss in the bucket", inst.tenant.id, lost.Reason)
+					"has recorded the loss in the bucket", u.tenant.id, lost.Reason)
 		}
 	}
 	return nil

@@ -34,33 +34,34 @@ func (i *Ingester) Metadata(_ context.Context, tenantID, family string) ([]inges
 
 // saveMetadata saves the changed metadata of all tenants that are not marked for deletion. It sends no
 // request for a tenant without changes. The next call retries the tenants that failed.
-func (i *Ingester) saveMetadata(ctx context.Context) {
+func (m *maintenance) saveMetadata(ctx context.Context) {
 	var g errgroup.Group
 	g.SetLimit(metadataSaveConcurrency)
-	for _, t := range i.tenants.all() {
-		if entries, changes := t.metadata.Unsaved(); entries != nil && i.tenantDeletions.checkNotDeleted(t.id) == nil {
+	for _, t := range m.ing.tenants.all() {
+		entries, changes := t.metadata.Unsaved()
+		if entries != nil && m.ing.tenantDeletions.checkNotDeleted(t.id) == nil {
 			g.Go(func() error {
-				if err := i.storedMetadata.Save(ctx, t.id, entries); err != nil {
-					i.metrics.metadataFailures.Inc()
+				if err := m.storedMetadata.Save(ctx, t.id, entries); err != nil {
+					m.ing.metrics.metadataFailures.Inc()
 					return fmt.Errorf("tenant %s: %w", t.id, err)
 				}
-				t.metadata.MarkSaved(changes, i.now())
+				t.metadata.MarkSaved(changes, m.ing.now())
 				return nil
 			})
 		}
 	}
 
 	err := g.Wait()
-	i.metadataFailing.Store(err != nil)
+	m.metadataFailing.Store(err != nil)
 	if err != nil {
-		i.log.Warn("saving metric metadata failed", "err", err)
+		m.ing.log.Warn("saving metric metadata failed", "err", err)
 	}
 }
 
 // CheckMetadata is the health check that warns if metric metadata cannot be saved in the bucket. The
 // cause is only logged, because it names a tenant.
 func (i *Ingester) CheckMetadata() error {
-	if !i.metadataFailing.Load() {
+	if !i.maintenance.metadataFailing.Load() {
 		return nil
 	}
 	return health.AsWarning(errors.New("metric metadata cannot be saved in the bucket; the log has the cause"))

@@ -20,14 +20,14 @@ func TestMetadataIsChargedUntilItIsFreed(t *testing.T) {
 	for name, free := range map[string]func(*fixture){
 		"expiry": func(f *fixture) {
 			for range 2 { // The expiry of variants must be saved first.
-				f.saveMetadata(t.Context())
+				f.maintenance.saveMetadata(t.Context())
 				f.tenants.get("a").metadata.Expire(testStart.Add(72*time.Hour), 100, 100*time.Hour)
 			}
 		},
 		"close": func(f *fixture) {
-			f.saveMetadata(t.Context())
+			f.maintenance.saveMetadata(t.Context())
 			f.clock.advance(time.Hour)
-			f.startHousekeeping(t.Context(), &sync.WaitGroup{})
+			f.maintenance.startHousekeeping(t.Context(), &sync.WaitGroup{})
 		},
 		"deletion": func(f *fixture) { require.NoError(t, f.tenants.remove(f.tenants.get("a"))) },
 	} {

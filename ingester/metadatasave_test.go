@@ -43,13 +43,13 @@ func newMetadataFixture(t *testing.T) (*fixture, *metadataBucket) {
 func (f *fixture) passTime(d time.Duration) {
 	f.clock.advance(d)
 	f.housekeep(f.t.Context())
-	f.saveMetadata(f.t.Context())
+	f.maintenance.saveMetadata(f.t.Context())
 }
 
 // savedMetadata returns the metadata of tenant "a" in the bucket, in the form "family help".
 func (f *fixture) savedMetadata() (found []string) {
 	f.t.Helper()
-	entries, err := f.storedMetadata.Load(f.t.Context(), "a")
+	entries, err := f.maintenance.storedMetadata.Load(f.t.Context(), "a")
 	require.NoError(f.t, err)
 	for _, e := range entries {
 		found = append(found, e.Family+" "+e.Help)

@@ -1,7 +1,6 @@
 package ingester
 
 import (
-	"context"
 	"math"
 	"time"
 
@@ -127,17 +126,6 @@ func endPushSpan(span tracing.Span, tenantID string, r *ingesterapi.PushResult, 
 	span.End()
 }
 
-// lockAppend locks appendMu. If another write request or a head compaction holds the lock,
-// lockAppend records the waiting time as a tracing span.
-func (inst *tsdbInstance) lockAppend(ctx context.Context) {
-	if inst.appendMu.TryLock() {
-		return
-	}
-	_, span := tracing.Start(ctx, "ingester.wait_for_lock")
-	inst.appendMu.Lock()
-	span.End()
-}
-
 // collector computes gauges from the state of the ingester at scrape time, so that they cost
 // nothing between scrapes.
 type collector struct {
@@ -199,7 +187,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	for inst := range c.ing.tenants.openInstances() {
 		head, local := inst.db.Head(), inst.db.Blocks()
 		series += int64(head.NumSeries())
-		if n := inst.writers.count(); n > 0 {
+		if n := inst.appender.writers.count(); n > 0 {
 			ch <- prometheus.MustNewConstMetric(c.severalWriters, prometheus.GaugeValue, float64(n), inst.tenant.id)
 		}
 		logBytes += head.Size()

@@ -27,7 +27,7 @@ type oooPause struct {
 	done atomic.Pointer[chan struct{}] // nil unless a pause is running
 }
 
-// begin starts a pause. The caller must hold appendMu, so that no append is running.
+// begin starts a pause. The caller must hold appender.mu, so that no append is running.
 func (p *oooPause) begin() { p.done.Store(new(make(chan struct{}))) }
 
 // end ends the running pause, if there is one.

@@ -30,7 +30,7 @@ func TestBackfillDuringOutOfOrderCompactionKeepsSamples(t *testing.T) {
 		f.push(new(batch).floats(named("last"), 1, start-1-round))
 		inst, done := f.openInstance(), make(chan error, 1)
 		go func() {
-			_, err := inst.compactHead(t.Context(), start-1)
+			_, err := inst.compactor.compact(t.Context(), start-1)
 			done <- err
 		}()
 		for n := 0; len(done) == 0 && n < 50; n++ {
@@ -51,13 +51,13 @@ func TestOnlyOutOfOrderSamplesWaitForSelection(t *testing.T) {
 	f.push(new(batch).floats(named("x"), 1, start))
 	inst, late := f.openInstance(), new(batch).floats(named("x"), 1, start-1)
 
-	inst.oooPause.begin()
+	inst.compactor.oooPause.begin()
 	f.push(new(batch).floats(named("x"), 1, start+1))
 	err := f.Push(t.Context(), "a", &late.Batch, &ingesterapi.PushResult{})
 	require.ErrorIs(t, err, errOOOPaused)
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 
 	require.NoError(t, inst.db.CompactHead(tsdb.NewRangeHead(inst.db.Head(), start, start)))
-	require.False(t, inst.oooPause.running(), "the write of a block must end the selection")
+	require.False(t, inst.compactor.oooPause.running(), "the write of a block must end the selection")
 	require.Equal(t, 1, f.push(late).Floats)
 }

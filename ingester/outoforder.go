@@ -80,12 +80,12 @@ func (p *pusher) handleOOO() error {
 // storage.SeriesRef of its series. Samples left over from an earlier attempt, passed in the "retry"
 // argument, are included. The result is stably sorted by series and time.
 func (p *pusher) resolveOOORefs(retry []oooSample) ([]oooSample, error) {
-	index, err := p.instance.db.Head().Index()
+	index, err := p.appender.db.Head().Index()
 	if err != nil {
 		return nil, err
 	}
 	defer func() { _ = index.Close() }()
-	app := p.instance.db.AppenderV2(context.Background())
+	app := p.appender.db.AppenderV2(context.Background())
 	defer func() { _ = app.Rollback() }() // The appender is empty, so the rollback writes nothing to the WAL.
 	refGetter, _ := app.(storage.GetRef)
 
@@ -175,7 +175,7 @@ func (p *pusher) filterStored(pending []oooSample) (missing []oooSample, err err
 		hi = math.MaxInt64
 	}
 
-	lookup, err := p.instance.openLookup(lo, hi)
+	lookup, err := p.appender.openLookup(lo, hi)
 	if err != nil {
 		return nil, err
 	}
@@ -203,7 +203,7 @@ func (p *pusher) filterStored(pending []oooSample) (missing []oooSample, err err
 			p.reject(s.sampleIndex, ingesterapi.ReasonOutOfOrder, "the series already has a newer sample")
 		default:
 			if s.appended {
-				p.instance.tenant.ing.metrics.silentDrops.Inc()
+				p.appender.tenant.ing.metrics.silentDrops.Inc()
 			}
 			missing = append(missing, s)
 		}
@@ -223,14 +223,14 @@ func (p *pusher) appendOOO(pending []oooSample) (retry []oooSample, err error) {
 	if len(pending) == 0 {
 		return nil, nil
 	}
-	if p.instance.oooPause.running() {
+	if p.appender.inst.compactor.oooPause.running() {
 		return nil, errOOOPaused
 	}
 
 	p.openAppender()
 	for i := 1; len(pending) > 0; i++ {
 		if i%maxOOOCommit == 0 {
-			p.instance.oooPending.Store(true)
+			p.appender.oooPending.Store(true)
 			if err := p.commitPart(); err != nil {
 				return nil, err
 			}
@@ -264,7 +264,7 @@ func (p *pusher) appendOOO(pending []oooSample) (retry []oooSample, err error) {
 		if errors.Is(err, tsdb.ErrInvalidSample) && p.b.Series[first.series].Ref != 0 {
 			return nil, errkind.Wrap(errkind.Unavailable, errSeriesCollected)
 		}
-		if p.instance.blockedByFutureSamples(t, err) {
+		if p.appender.blockedByFutureSamples(t, err) {
 			return nil, unavailable(errFutureSamples, time.Second)
 		}
 		reason, detail := p.rejectionReason(t, err)
@@ -276,23 +276,23 @@ func (p *pusher) appendOOO(pending []oooSample) (retry []oooSample, err error) {
 		}
 	}
 
-	p.instance.oooPending.Store(true)
+	p.appender.oooPending.Store(true)
 	return retry, p.commit()
 }
 
 // appendOOOSample appends one out-of-order sample, unless it exceeds a limit.
 func (p *pusher) appendOOOSample(s oooSample) (storage.SeriesRef, error) {
-	inst := p.instance
-	limited := s.histogram && inst.histograms.budget > 0
+	a := p.appender
+	limited := s.histogram && a.histograms.budget > 0
 	if limited {
-		if err := inst.admitHistograms(); err != nil {
+		if err := a.admitHistograms(); err != nil {
 			return 0, err
 		}
 	}
 	t, st, v, h, fh := p.sampleFields(s.sampleIndex)
 	ref, err := p.appendLimited(s.ref, p.b.Series[s.series].Labels, st, t, v, h, fh, storage.AOptions{})
 	if limited && ref != 0 {
-		inst.histograms.ooo.Add(ref, &p.b.Histograms[s.index])
+		a.histograms.ooo.Add(ref, &p.b.Histograms[s.index])
 	}
 	return ref, err
 }
@@ -312,8 +312,8 @@ func (p *pusher) rejectionReason(t int64, err error) (ingesterapi.Reason, string
 		return ingesterapi.ReasonDeferred, err.Error()
 	}
 
-	newest := p.instance.db.Head().MaxTime()
-	window := duration.Text(p.instance.tenant.ing.limits.OutOfOrderTimeWindow(p.instance.tenant.id))
+	newest := p.appender.db.Head().MaxTime()
+	window := duration.Text(p.appender.tenant.ing.limits.OutOfOrderTimeWindow(p.appender.tenant.id))
 	switch {
 	case errors.Is(err, storage.ErrTooOldSample), errors.Is(err, storage.ErrOutOfBounds):
 		return ingesterapi.ReasonTooOld,
@@ -355,7 +355,7 @@ type sample struct {
 
 // sampleLookup checks whether individual samples are already stored in a TSDB, so that the samples
 // of a retried write are recognized as duplicates. It sees only committed samples. The caller must
-// therefore commit first, and must hold appendMu until it has acted on the results.
+// therefore commit first, and must hold appender.mu until it has acted on the results.
 type sampleLookup struct {
 	// tracked reads all samples if direct is false. It also protects direct reads from head truncation,
 	// because any later truncation waits until this querier is closed.
@@ -375,19 +375,19 @@ type sampleLookup struct {
 
 // openLookup returns a reader for looking up individual stored samples with timestamps in [lo, hi].
 // The caller must close the reader promptly, because it blocks head compaction.
-func (inst *tsdbInstance) openLookup(lo, hi int64) (*sampleLookup, error) {
-	q, err := inst.db.Querier(lo, hi)
+func (a *appender) openLookup(lo, hi int64) (*sampleLookup, error) {
+	q, err := a.db.Querier(lo, hi)
 	if err != nil {
 		return nil, err
 	}
 	k := &sampleLookup{
 		tracked: q,
-		direct:  !inst.compacting.Load(),
-		index:   tsdb.NewHeadAndOOOIndexReader(inst.db.Head(), lo, lo, hi, 0),
-		chunks:  tsdb.NewHeadAndOOOChunkReader(inst.db.Head(), lo, hi, nil, nil, 0),
+		direct:  !a.inst.compactor.running.Load(),
+		index:   tsdb.NewHeadAndOOOIndexReader(a.db.Head(), lo, lo, hi, 0),
+		chunks:  tsdb.NewHeadAndOOOChunkReader(a.db.Head(), lo, hi, nil, nil, 0),
 	}
-	deletions := inst.tenant.deletions.State()
-	for _, b := range inst.db.Blocks() {
+	deletions := a.tenant.deletions.State()
+	for _, b := range a.db.Blocks() {
 		if b.OverlapsClosedInterval(lo, hi) {
 			k.blocks = append(k.blocks, blockLookup{block: b, hidden: deletions.HiddenIn(b.Meta().ULID)})
 		}

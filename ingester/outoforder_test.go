@@ -12,7 +12,7 @@ func TestCompactionKeepsAcknowledgedSamplesBeforeEpoch(t *testing.T) {
 	acknowledged += f.push(new(batch).floats(named("x"), 1, -1, 0)).Floats
 	require.GreaterOrEqual(t, acknowledged, 3)
 
-	_, err := f.openInstance().compactHead(t.Context(), 10)
+	_, err := f.openInstance().compactor.compact(t.Context(), 10)
 	require.NoError(t, err)
 	require.Len(t, f.read()[named("x").String()], acknowledged)
 }

@@ -39,9 +39,9 @@ func (g *seriesGate) PreCreation(series labels.Labels) error {
 	// Decide once per push. If a later sample of a deferred series were stored, the retry of the
 	// earlier sample would be out of order.
 	if !p.pressureChecked {
-		p.pressureChecked, p.pressureErr = true, p.instance.checkPressure()
+		p.pressureChecked, p.pressureErr = true, p.appender.checkPressure()
 	}
-	if allocated := p.instance.tenant.ing.opts.Allocated; allocated != nil && p.pressureErr == nil {
+	if allocated := p.appender.tenant.ing.opts.Allocated; allocated != nil && p.pressureErr == nil {
 		allocated(newSeriesBytes + 2*int64(series.ByteSize())) // The series cache has another copy of the labels.
 	}
 	return p.pressureErr
@@ -49,13 +49,13 @@ func (g *seriesGate) PreCreation(series labels.Labels) error {
 
 // checkPressure returns errMemoryPressure if the tenant must not create series now. The system tenant
 // is exempt, because the alert about the pressure needs new series.
-func (inst *tsdbInstance) checkPressure() error {
-	ing := inst.tenant.ing
-	if ing.opts.Pressure == nil || inst.tenant.id == tenant.System {
+func (a *appender) checkPressure() error {
+	ing := a.tenant.ing
+	if ing.opts.Pressure == nil || a.tenant.id == tenant.System {
 		return nil
 	}
 	pressure := ing.opts.Pressure()
-	if pressure == memory.NoPressure || pressure == memory.HighPressure && inst.limiter.Bytes() < ing.equalShare() {
+	if pressure == memory.NoPressure || pressure == memory.HighPressure && a.limiter.Bytes() < ing.equalShare() {
 		return nil
 	}
 	return errMemoryPressure
@@ -70,7 +70,7 @@ func (i *Ingester) equalShare() int64 {
 	if now.Sub(time.UnixMilli(i.share.at.Load())).Abs() >= shareMaxAge {
 		var total, tenants int64
 		for inst := range i.tenants.openInstances() {
-			if bytes := inst.limiter.Bytes(); bytes > 0 && inst.tenant.id != tenant.System {
+			if bytes := inst.appender.limiter.Bytes(); bytes > 0 && inst.tenant.id != tenant.System {
 				total += bytes
 				tenants++
 			}

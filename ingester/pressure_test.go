@@ -77,7 +77,7 @@ func TestRetriesOfDeferredSamplesDoNotPreventCompaction(t *testing.T) {
 
 			var idle []bool
 			for inst := range f.tenants.openInstances() {
-				idle = append(idle, f.idle(inst, f.now()))
+				idle = append(idle, inst.appender.idle(f.now()))
 			}
 			require.Equal(t, []bool{progress == 0}, idle)
 		})

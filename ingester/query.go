@@ -123,14 +123,14 @@ func (i *Ingester) planRead(ctx context.Context, tenantID string, pinned ingeste
 		return nil, 0, held, err
 	}
 
-	if err := cmp.Or(inst.checkQuarantine(mint, maxt), inst.checkUnrecordedLoss(mint, maxt)); err != nil {
+	if err := cmp.Or(inst.checkQuarantine(mint, maxt), inst.uploader.checkUnrecordedLoss(mint, maxt)); err != nil {
 		inst.release()
 		return nil, 0, held, err
 	}
 
 	from = max(mint, min(pinned.Cut, inst.lowestUnlisted(pinned.Version)))
 	held = inst.localState()
-	held.Stored = inst.commitCounts(from, maxt) // The counts must be read before the querier is opened.
+	held.Stored = inst.appender.commitCounts(from, maxt) // The counts must be read before the querier is opened.
 	return inst, from, held, nil
 }
 

@@ -63,7 +63,7 @@ func TestOpenReadsDoNotDelayOtherTenant(t *testing.T) {
 			f.pushAt(id, 0)
 			inst := f.tenants.get(id).tryAcquire()
 			inst.release()
-			f.await(inst.compacting.Load)
+			f.await(inst.compactor.running.Load)
 		}
 	}
 	closed := func(f *fixture) bool { return f.tenants.get("z").currentState() == tenantClosed }
@@ -80,7 +80,7 @@ func TestOpenReadsDoNotDelayOtherTenant(t *testing.T) {
 			fillHeads(f)
 			f.clock.advance(2 * time.Hour)
 			f.await(func() bool {
-				wake(f.compactionWake)
+				wake(f.maintenance.compactionWake)
 				return closed(f)
 			})
 		},
@@ -164,7 +164,7 @@ func TestCompactionQueuesAgainAfterWaitingForRead(t *testing.T) {
 	require.NoError(t, slot.acquire(t.Context()))
 	done := make(chan error, 1)
 	go func() {
-		_, err := inst.compactHeadInSlot(t.Context(), ms(testStart), slot)
+		_, err := inst.compactor.compactInSlot(t.Context(), ms(testStart), slot)
 		done <- err
 	}()
 	f.await(func() bool { return len(slot.pool) == 0 })

@@ -97,7 +97,7 @@ func BenchmarkList(b *testing.B) {
 	cut := now - blockRange.Milliseconds()
 	f := newFixture(b)
 	f.fill(series, now-4*blockRange.Milliseconds(), now, 15_000)
-	_, err := f.openInstance().compactHead(context.Background(), cut-1)
+	_, err := f.openInstance().compactor.compact(context.Background(), cut-1)
 	require.NoError(b, err)
 	db := f.openInstance().db
 	require.Len(b, db.Blocks(), 3)

@@ -103,7 +103,7 @@ func TestSelectMatchesPrometheus(t *testing.T) {
 				continue
 			}
 			if rnd.IntN(2) == 0 {
-				_, err := f.openInstance().compactHead(t.Context(), at-rnd.Int64N(120)*minuteMs)
+				_, err := f.openInstance().compactor.compact(t.Context(), at-rnd.Int64N(120)*minuteMs)
 				require.NoError(t, err)
 			}
 			f.compareWithTSDB(t, rnd, begin, at)
@@ -193,7 +193,7 @@ func TestSelectDuringHeadCompaction(t *testing.T) {
 		for at := begin + minuteMs; at <= ms(testStart); at += minuteMs {
 			push(at)
 			if at%(70*minuteMs) == 0 {
-				if _, err := f.openInstance().compactHead(context.Background(), at-30*minuteMs); err != nil {
+				if _, err := f.openInstance().compactor.compact(context.Background(), at-30*minuteMs); err != nil {
 					t.Error(err)
 				}
 			}
@@ -263,7 +263,7 @@ func TestDeletedBlockStaysReadableForOpenQueriers(t *testing.T) {
 	f.clock.advance(20 * time.Hour)
 	var compaction sync.WaitGroup
 	compaction.Go(func() { // The compaction finishes when the querier is closed.
-		if _, err := inst.compactHead(context.Background(), t0); err != nil {
+		if _, err := inst.compactor.compact(context.Background(), t0); err != nil {
 			t.Error(err)
 		}
 	})

@@ -85,15 +85,15 @@ func (h *seriesHistory) countsAgo(now time.Time, ago time.Duration) (at time.Tim
 	return h.times[i], series
 }
 
-// recordSeriesCounts adds each tenant's current number of in-memory series to i.history, which tracks
+// recordSeriesCounts adds each tenant's current number of in-memory series to i.maintenance.history, which tracks
 // these numbers over time.
-func (i *Ingester) recordSeriesCounts() {
-	i.history.record(i.now(), func() map[string]uint32 {
+func (m *maintenance) recordSeriesCounts() {
+	m.history.record(m.ing.now(), func() map[string]uint32 {
 		series := map[string]uint32{}
-		for _, t := range i.tenants.all() {
+		for _, t := range m.ing.tenants.all() {
 			counts, err := t.countSeries(context.Background(), activeseries.Request{})
 			if err != nil {
-				i.log.Warn("series history not updated", "err", err)
+				m.ing.log.Warn("series history not updated", "err", err)
 			}
 			series[t.id] = uint32(counts.InMemory)
 		}

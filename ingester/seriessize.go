@@ -54,13 +54,13 @@ func (h *pendingHistograms) needsCommit(repeated bool) bool {
 
 // appendHistogram appends a histogram of the batch in order, unless it exceeds the size limit.
 func (p *pusher) appendHistogram(ref storage.SeriesRef, lset labels.Labels, index int32) (storage.SeriesRef, error) {
-	s, pending, limiter := &p.b.Histograms[index], &p.histograms, p.instance.limiter
+	s, pending, limiter := &p.b.Histograms[index], &p.histograms, p.appender.limiter
 	if len(pending.samples) == 0 && pending.deferred == nil {
 		pending.elements, pending.room = 0, limiter.HistogramRoom()
-		if err := p.instance.measureHistograms(); err != nil {
+		if err := p.appender.measureHistograms(); err != nil {
 			return 0, err
 		}
-		pending.deferred = p.instance.admitHistograms()
+		pending.deferred = p.appender.admitHistograms()
 	}
 	if pending.deferred != nil {
 		return 0, pending.deferred
@@ -87,15 +87,15 @@ func (p *pusher) appendHistogram(ref storage.SeriesRef, lset labels.Labels, inde
 // countMergedHistograms counts the size of the histograms that were just committed. Commit has extended
 // each histogram in place to the layout of its chunk. TestSeriesLimitCountsMergedBuckets checks that.
 //
-// The series are still in the head, because a compaction of their new samples needs appendMu to start.
+// The series are still in the head, because a compaction of their new samples needs appender.mu to start.
 func (p *pusher) countMergedHistograms() {
 	for _, at := range p.histograms.samples {
 		s := &p.b.Histograms[at.index]
 		if bytes := serieslimit.HistogramBytes(s.H, s.FH); bytes > 0 {
-			p.instance.limiter.GrowHistogram(at.ref, bytes)
+			p.appender.limiter.GrowHistogram(at.ref, bytes)
 		}
 		elements := s.Elements()
-		p.instance.histograms.unmeasured += int64(encodedSampleBytes + encodedElementBytes*elements)
+		p.appender.histograms.unmeasured += int64(encodedSampleBytes + encodedElementBytes*elements)
 
 		// The request has paid only for the original size. The second copy drops the spare capacity.
 		switch {
@@ -108,7 +108,7 @@ func (p *pusher) countMergedHistograms() {
 	}
 }
 
-// appendLimited is like p.app.Append, but counts the size of a histogram toward the series limit.
+// appendLimited is like p.tx.Append, but counts the size of a histogram toward the series limit.
 func (p *pusher) appendLimited(
 	ref storage.SeriesRef, lset labels.Labels, st, t int64, v float64, h *histogram.Histogram,
 	fh *histogram.FloatHistogram, opts storage.AOptions,
@@ -116,12 +116,12 @@ func (p *pusher) appendLimited(
 	grows := false
 	bytes := serieslimit.HistogramBytes(h, fh)
 	if bytes > 0 {
-		if grows, err = p.instance.limiter.CheckHistogram(ref, bytes); err != nil {
+		if grows, err = p.appender.limiter.CheckHistogram(ref, bytes); err != nil {
 			return 0, err
 		}
 	}
-	if ref, err = p.app.Append(ref, lset, st, t, v, h, fh, opts); err == nil && grows {
-		p.instance.limiter.GrowHistogram(ref, bytes)
+	if ref, err = p.tx.Append(ref, lset, st, t, v, h, fh, opts); err == nil && grows {
+		p.appender.limiter.GrowHistogram(ref, bytes)
 	}
 	return ref, err
 }

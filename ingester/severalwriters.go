@@ -21,7 +21,7 @@ import (
 const writersLogInterval = 5 * time.Minute
 
 // writerWatch connects a TSDB to its writers.Detector, and reports the results. All methods except count
-// and readLabels require appendMu.
+// and readLabels require appender.mu.
 type writerWatch struct {
 	inst     *tsdbInstance
 	detector *writers.Detector
@@ -103,7 +103,7 @@ func (w *writerWatch) readLabels(ref uint64, builder *labels.ScratchBuilder) lab
 func (i *Ingester) CheckWriters() error {
 	tenants := 0
 	for inst := range i.tenants.openInstances() {
-		if inst.writers.count() > 0 {
+		if inst.appender.writers.count() > 0 {
 			tenants++
 		}
 	}
@@ -117,7 +117,7 @@ func (i *Ingester) CheckWriters() error {
 // Problems reports the selected tenants that have series with several writers.
 func (i *Ingester) Problems(selected tenant.Selection) (problems []tenant.Problem) {
 	for inst := range i.tenants.openInstances() {
-		if w := inst.writers; selected.Has(inst.tenant.id) && w.count() > 0 {
+		if w := inst.appender.writers; selected.Has(inst.tenant.id) && w.count() > 0 {
 			problems = append(problems, tenant.Problem{
 				Tenant: inst.tenant.id, Kind: tenant.SeriesConflicts, Reason: "several_writers",
 				Value: float64(w.count()), Example: w.readLabels(w.example.Load(), &labels.ScratchBuilder{}).String(),

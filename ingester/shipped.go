@@ -67,10 +67,10 @@ func (inst *tsdbInstance) oldestInMemory() int64 {
 	head, oldest := inst.db.Head(), int64(everythingShipped)
 	// A head compaction clears oooPending before its block exists, and sets it again if it fails.
 	// The second load catches a compaction that fails between the first two loads.
-	if inst.oooPending.Load() || inst.compacting.Load() || inst.oooPending.Load() {
+	if inst.appender.oooPending.Load() || inst.compactor.running.Load() || inst.appender.oooPending.Load() {
 		oldest = head.MinOOOTime()
 	}
-	if mint := head.MinTime(); mint <= inst.maxTime.Load() {
+	if mint := head.MinTime(); mint <= inst.appender.maxTime.Load() {
 		oldest = min(oldest, mint)
 	}
 	return oldest

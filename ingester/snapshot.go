@@ -27,7 +27,7 @@ func (inst *tsdbInstance) writeSnapshot() (digest string) {
 	// An idle close can overlap the shutdown, and discards the files that a snapshot needs.
 	shuttingDown := t.ing.tenants.ctx.Err() != nil && t.currentState() != tenantClosing
 	// With out-of-order samples, the next open drops the head chunk files that a snapshot needs.
-	useful := inst.db.Head().NumSeries() >= t.ing.minSnapshotSeries && !inst.oooPending.Load()
+	useful := inst.db.Head().NumSeries() >= t.ing.minSnapshotSeries && !inst.appender.oooPending.Load()
 
 	var err error
 	if shuttingDown && useful {

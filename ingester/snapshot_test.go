@@ -126,7 +126,7 @@ func TestRestartKeepsOutOfOrderSamples(t *testing.T) {
 		f.pushChunks("x", 0)
 		if compacted { // The head chunk files still contain out-of-order chunks.
 			require.NoError(t, f.openInstance().db.CompactOOOHead(t.Context()))
-			f.openInstance().oooPending.Store(false)
+			f.openInstance().appender.oooPending.Store(false)
 		}
 		f.restart()
 		require.False(t, f.loadedSnapshot())
@@ -278,7 +278,7 @@ func TestRandomRestartsKeepSamples(t *testing.T) {
 					f.crash()
 					f.start()
 				case 1, 2:
-					_, err := f.openInstance().compactHead(t.Context(), now+400-random.Int64N(1500))
+					_, err := f.openInstance().compactor.compact(t.Context(), now+400-random.Int64N(1500))
 					require.NoError(t, err)
 				default:
 					if f.restart(); f.loadedSnapshot() {

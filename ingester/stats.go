@@ -91,7 +91,7 @@ func (t *tenantDB) stats(now time.Time) TenantStats {
 		s.OldestInMemory = time.UnixMilli(oldest).UTC()
 	}
 	s.Corrupt = inst.report.HasCorruption()
-	if ms := inst.lastFlush.Load(); ms != 0 {
+	if ms := inst.compactor.lastFlush.Load(); ms != 0 {
 		s.LastFlush = time.UnixMilli(ms)
 	}
 	return s
@@ -118,7 +118,7 @@ func (i *Ingester) HeadStats(ctx context.Context, tenantID string, limit int) (i
 
 	s := inst.db.Head().Stats(labels.MetricName, limit)
 	out := ingesterapi.HeadStats{
-		Series: s.NumSeries, LabelPairs: s.IndexPostingStats.NumLabelPairs, Chunks: inst.counters.HeadChunks(),
+		Series: s.NumSeries, LabelPairs: s.IndexPostingStats.NumLabelPairs, Chunks: inst.appender.counters.HeadChunks(),
 		SeriesByMetric: toCounts(s.IndexPostingStats.CardinalityMetricsStats),
 		SeriesByPair:   toCounts(s.IndexPostingStats.LabelValuePairsStats),
 		ValuesByLabel:  toCounts(s.IndexPostingStats.CardinalityLabelStats),

@@ -12,7 +12,7 @@ import (
 // ingesterapi.CommitCounts.
 //
 // Intervals that are about 18 hours apart share a counter, which only causes unnecessary cache
-// misses. Writers must hold appendMu. Readers need no lock.
+// misses. Writers must hold appender.mu. Readers need no lock.
 type storedCounts [256]atomic.Uint32
 
 func (c *storedCounts) counter(interval int64) *atomic.Uint32 {
@@ -25,7 +25,7 @@ func (c *storedCounts) counter(interval int64) *atomic.Uint32 {
 // It must be called after the samples become visible to queries, and before the write is
 // acknowledged. Otherwise a cached result could lack these samples and still appear valid.
 func (p *pusher) countCommit() {
-	counts := &p.instance.storedCounts
+	counts := &p.appender.storedCounts
 	if first := ingesterapi.StoredInterval(p.lowest); first == ingesterapi.StoredInterval(p.highest) {
 		counts.counter(first).Add(1)
 		return
@@ -43,15 +43,15 @@ func (p *pusher) countCommit() {
 
 // commitCounts returns how many commits have added samples to each time interval from mint to maxt,
 // inclusive. Queriers compare these counts to check whether a cached query result is still valid.
-func (inst *tsdbInstance) commitCounts(mint, maxt int64) []ingesterapi.CommitCounts {
+func (a *appender) commitCounts(mint, maxt int64) []ingesterapi.CommitCounts {
 	if mint > maxt {
 		return []ingesterapi.CommitCounts{}
 	}
 
-	s := ingesterapi.CommitCounts{Life: inst.tsdbEpoch, From: ingesterapi.StoredInterval(mint)}
-	s.Counts = make([]uint32, min(ingesterapi.StoredInterval(maxt)-s.From+1, int64(len(inst.storedCounts))))
+	s := ingesterapi.CommitCounts{Life: a.inst.tsdbEpoch, From: ingesterapi.StoredInterval(mint)}
+	s.Counts = make([]uint32, min(ingesterapi.StoredInterval(maxt)-s.From+1, int64(len(a.storedCounts))))
 	for i := range s.Counts {
-		s.Counts[i] = inst.storedCounts.counter(s.From + int64(i)).Load()
+		s.Counts[i] = a.storedCounts.counter(s.From + int64(i)).Load()
 	}
 	return []ingesterapi.CommitCounts{s}
 }

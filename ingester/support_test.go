@@ -228,7 +228,7 @@ func (f *fixture) start() {
 	i, err := New(testConfig(), opts, f.bkt, f.catalog, f.limits, f.clock.now,
 		slog.New(f.log), prometheus.NewRegistry())
 	require.NoError(f.t, err)
-	i.shipper.Upload = fakeUpload
+	i.maintenance.shipper.Upload = fakeUpload
 	i.minSnapshotSeries = 1
 	f.Ingester = i
 	s := i.Service()

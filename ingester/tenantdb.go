@@ -2,26 +2,17 @@ package ingester
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"math"
 	"os"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/prometheus/prometheus/tsdb"
 	"golang.org/x/time/rate"
 
-	"github.com/duramendb/duramen/ingester/activeseries"
 	"github.com/duramendb/duramen/ingester/deletions"
 	"github.com/duramendb/duramen/ingester/metadata"
-	"github.com/duramendb/duramen/ingester/origins"
-	"github.com/duramendb/duramen/ingester/recovery"
-	"github.com/duramendb/duramen/ingester/serieslimit"
 	"github.com/duramendb/duramen/ingester/shipper"
-	"github.com/duramendb/duramen/ingester/tsdbmetrics"
-	"github.com/duramendb/duramen/ingester/tsdbquery"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/internal/ingesterapi"
@@ -100,93 +91,6 @@ type tenantDB struct {
 	openErr  error         // error of the last open
 	retryAt  time.Time     // earliest time at which a request may retry the open
 	stopped  bool          // true if no new handles or opens are allowed
-}
-
-// tsdbInstance is a tenant's TSDB between one open and the following close. It is reference
-// counted. Callers must obtain it from tenantDB.acquire or tenantDB.tryAcquire and release it after
-// use.
-type tsdbInstance struct {
-	tenant    *tenantDB
-	db        *tsdb.DB
-	tsdbEpoch uint64
-	queriers  *tsdbquery.Opener
-	reads     openReads
-	blocks    *shipper.LocalBlocks
-	report    recovery.Report
-	active    activeseries.Tracker // has its own lock
-	// manifestRead and checkedDeletion keep learnDeletionsBefore from repeating its bucket requests.
-	manifestRead    atomic.Bool
-	checkedDeletion atomic.Int64
-	// blocksAtOpen holds the blocks that the inventory (the list of expected files) contained when
-	// the TSDB was opened. It shows which blocks were already uploaded, until the manifest has been
-	// read.
-	blocksAtOpen []inventoryBlock
-	logID        string // see inventoryRecord.LogID
-	storesST     bool   // result of needsStartTimestamps when the TSDB was opened
-
-	// closing is canceled by beginClose when the TSDB must close. That aborts uploads, so that they
-	// release their handles and writes can resume.
-	closing    context.Context //nolint:containedctx // It has the lifetime of the instance.
-	beginClose context.CancelFunc
-
-	// lastAppend is the time of the last successful push, in milliseconds since the Unix epoch.
-	// Initially, it is the time of the open.
-	lastAppend atomic.Int64
-	lastFlush  atomic.Int64
-	storedCounts
-	// maxTime is the highest timestamp that was appended in order. The head's own maximum time is
-	// not suitable, because truncation also raises it.
-	maxTime atomic.Int64
-	// lossUnrecorded is set while lost samples are neither recorded in the manifest nor covered by
-	// other replicas.
-	lossUnrecorded atomic.Bool
-	// oooPending is set if samples were appended out of order since the last out-of-order
-	// compaction.
-	oooPending        atomic.Bool
-	compactionWanted  atomic.Bool
-	compactionRetryAt atomic.Int64
-
-	// compactLock is held during a head compaction and while limits are applied. compacting is set
-	// only during a head compaction.
-	compactLock chan struct{}
-	compacting  atomic.Bool
-	progress    *compactionProgress
-	// oooReplayed is true while the head holds out-of-order samples from a replay. compactLock guards it.
-	oooReplayed bool
-	oooPause    *oooPause
-	onGC        *gcCallback
-	// chunkFileAtOpen is the result of newestChunkFile after the replay.
-	chunkFileAtOpen string
-	// shipLock is held while blocks are uploaded. Both locks are channels, so that a canceled
-	// context can end the wait.
-	shipLock chan struct{}
-
-	streamFilesFailing atomic.Bool // see CheckStreamFiles
-
-	// appendMu is held from AppenderV2 until Commit, and guards the fields below. With two
-	// concurrent appenders, Commit could drop samples that Append has accepted.
-	appendMu    sync.Mutex
-	broken      error // error of a failed write; the instance then accepts no more writes
-	push        pusher
-	writers     *writerWatch
-	origins     *origins.History
-	backfill    backfillRanges
-	histograms  histogramBuffers
-	counters    *tsdbmetrics.Metrics
-	limiter     *serieslimit.Limiter
-	limitsEpoch uint64
-	exemplars   exemplarBuffer
-	// minValidTime is the minimum timestamp for in-order samples. Unlike the head's own value, it
-	// never decreases.
-	minValidTime int64
-	// lowestSinceCompaction is the lowest in-order timestamp since a head compaction last held
-	// appendMu.
-	lowestSinceCompaction int64
-	// logsRecorded is true while the inventory (the list of expected files) includes the WAL.
-	logsRecorded bool
-	// lastFarFuture is the last time that a far-future sample was accepted because the clock was
-	// untrusted.
-	lastFarFuture time.Time
 }
 
 // acquire returns the tenant's TSDB and keeps it open until the caller calls release. If the TSDB
@@ -315,137 +219,7 @@ func (t *tenantDB) open(ctx context.Context) {
 		return
 	}
 	t.endTransition(tenantOpen, inst, nil)
-	wake(t.ing.shipWake) // The shipper finds out which local blocks the manifest lists.
-}
-
-// openTSDB prepares the tenant's directory, checks it for lost data, and opens the TSDB.
-func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
-	ing, limits := t.ing, t.ing.limits
-	if err := t.createDir(); err != nil {
-		return nil, fmt.Errorf("open tenant %s: %w", t.id, err)
-	}
-	if err := createWALDir(t.dir); err != nil {
-		return nil, err
-	}
-
-	if t.blocks == nil {
-		blocks, err := shipper.OpenLocalBlocks(t.dir, ing.now, ing.opts.ClockCheck, ing.cfg.LocalRetentionPeriod)
-		if err != nil {
-			return nil, fmt.Errorf("open the TSDB of tenant %s: %w", t.id, err)
-		}
-		if err := blocks.Corruption(); err != nil {
-			ing.log.Warn(
-				"file that tracks deleted local blocks is corrupt; queries will read older samples from the bucket "+
-					"instead of this ingester",
-				"tenant", t.id, "err", err)
-		}
-		t.blocks = blocks
-	}
-
-	if err := t.openDeletions(); err != nil {
-		return nil, err
-	}
-
-	walID, err := logID(t.dir)
-	if err != nil {
-		return nil, fmt.Errorf("open the TSDB of tenant %s: %w", t.id, err)
-	}
-	recorded, err := t.checkInventory(walID)
-	if err != nil {
-		return nil, fmt.Errorf("failed to check the directory of tenant %s for missing files: %w", t.id, err)
-	}
-
-	limiter := serieslimit.New(t.id, limits, ing.now)
-	unsynced := t.unsynced.Swap(false)
-	if unsynced {
-		// Clear the error before the open, so that a sync that fails during the open is not
-		// forgotten.
-		ing.wal.Forget(t.dir)
-	}
-
-	epoch, exemplars := limits.Epoch(t.id), limits.MaxExemplars(t.id)
-	queriers := &tsdbquery.Opener{}
-	storesST := t.needsStartTimestamps()
-	progress := &compactionProgress{}
-	gate := &seriesGate{SeriesLifecycleCallback: limiter}
-	onGC := &gcCallback{SeriesLifecycleCallback: gate, progress: progress}
-	options := ing.cfg.tsdbOptions(limits.OutOfOrderTimeWindow(t.id), exemplars, t.blocks.Deletable, onGC, storesST)
-	options.BlockChunkQuerierFunc = queriers.OpenBlock
-	pause := &oooPause{}
-	options.NewCompactorFunc = newCompactorFunc(pause, progress)
-	if maxSeries, _ := limits.ConfiguredSeriesLimits(t.id); maxSeries > 0 && maxSeries <= smallTenantSeries {
-		options.StripeSize = smallStripeSize
-	}
-	opened, err := recovery.Open(ctx, recovery.Options{
-		Dir: t.dir, Log: ing.log.With("tenant", t.id), SyncFailed: unsynced, TSDB: options,
-		Snapshot: recorded.Snapshot,
-	})
-	if err != nil {
-		if unsynced {
-			t.unsynced.Store(true)
-		}
-		return nil, fmt.Errorf("open tenant %s: %w", t.id, err)
-	}
-	if recorded.Snapshot != "" {
-		t.reportSnapshot(opened)
-	}
-
-	// The ingester schedules head compactions itself. They must be coordinated with appends, and a
-	// thousand tenants must not compact at the same time.
-	opened.DB.DisableCompactions()
-	counters, err := tsdbmetrics.New(opened.Registry)
-	if err == nil {
-		err = limiter.Start(ctx, opened.DB.Head())
-	}
-	var chunkFile string
-	if err == nil {
-		chunkFile, err = newestChunkFile(t.dir)
-	}
-	if err != nil {
-		return nil, errors.Join(fmt.Errorf("open tenant %s: %w", t.id, err), opened.DB.Close())
-	}
-
-	t.blocks.SetQuarantined(opened.Report.Quarantined)
-
-	inst := &tsdbInstance{
-		tenant: t, db: opened.DB, tsdbEpoch: opened.Epoch, report: opened.Report, blocks: t.blocks,
-		queriers: queriers, blocksAtOpen: recorded.Blocks, logID: walID, storesST: storesST,
-		counters: counters, limitsEpoch: epoch,
-		minValidTime: math.MinInt64, lowestSinceCompaction: math.MaxInt64, oooPause: pause,
-		onGC: onGC, progress: progress, chunkFileAtOpen: chunkFile, limiter: limiter,
-		compactLock: make(chan struct{}, 1), shipLock: make(chan struct{}, 1),
-	}
-
-	inst.closing, inst.beginClose = context.WithCancel(context.Background())
-	inst.lastAppend.Store(ing.now().UnixMilli())
-	inst.maxTime.Store(opened.DB.Head().MaxTime())
-	inst.oooReplayed = opened.DB.Head().MaxOOOTime() != math.MinInt64
-	inst.oooPending.Store(inst.oooReplayed)
-	for _, b := range opened.DB.Blocks() {
-		if m := b.Meta(); !m.Compaction.FromOutOfOrder() {
-			inst.minValidTime = max(inst.minValidTime, m.MaxTime)
-		}
-	}
-	inst.push.instance = inst
-	inst.writers = newWriterWatch(inst)
-	gate.push = &inst.push
-
-	err = errors.Join(inst.openExemplarBuffer(ctx, opened.MaxExemplars), inst.reportLoss(), inst.recordOpen())
-	if err != nil {
-		inst.exemplars.charge.Release()
-		t.inventory.detach()
-		inst.beginClose()
-		return nil, errors.Join(fmt.Errorf("open tenant %s: %w", t.id, err), opened.DB.Close())
-	}
-
-	inst.openOrigins()
-	t.trackStartTimestamps(storesST && limits.StartTimestamps(t.id))
-	ing.oldBlocks.recount(inst)
-	ing.metrics.openTenants.Inc()
-	if inst.report.HasCorruption() {
-		ing.metrics.corruptTenants.Inc()
-	}
-	return inst, nil
+	wake(t.ing.maintenance.shipWake) // The shipper finds out which local blocks the manifest lists.
 }
 
 // fail reopens the TSDB after a failed WAL write or sync. The new instance recovers its state by
@@ -507,7 +281,7 @@ func (t *tenantDB) reopen(ctx context.Context, closeOld func(context.Context) er
 		if err == nil {
 			t.ing.log.Info("TSDB of tenant reopened", "tenant", t.id)
 			t.endTransition(tenantOpen, inst, nil)
-			wake(t.ing.shipWake) // As in open, let the shipper read the manifest.
+			wake(t.ing.maintenance.shipWake) // As in open, let the shipper read the manifest.
 			return
 		}
 
@@ -586,41 +360,4 @@ func (t *tenantDB) stop() error {
 	}
 	defer t.endTransition(tenantClosed, nil, nil)
 	return inst.closeClean()
-}
-
-// close closes the TSDB without marking the shutdown as clean, so the next open checks the WAL and
-// the blocks as it does after a crash.
-func (inst *tsdbInstance) close() error {
-	inst.tenant.inventory.detach()
-	inst.beginClose()
-	inst.tenant.ing.oldBlocks.set(inst, oldBlocks{})
-	inst.writers.detector.Close()
-	inst.origins.Close()
-	inst.exemplars.charge.Release()
-	inst.tenant.ing.metrics.openTenants.Dec()
-	if inst.report.HasCorruption() {
-		inst.tenant.ing.metrics.corruptTenants.Dec()
-	}
-	return recovery.Close(inst.db)
-}
-
-// closeClean closes the TSDB and records on disk that the shutdown was clean, which speeds up the
-// next start. It also saves a list of the tenant's files, so that missing files can be detected
-// later. Both records are skipped if a write or sync has failed.
-func (inst *tsdbInstance) closeClean() error {
-	record, recordErr := inst.finalRecord()
-	err := inst.close()
-	if err == nil && inst.broken == nil && !inst.tenant.unsynced.Load() {
-		err = recovery.MarkClean(inst.tenant.dir)
-		if recordErr == nil {
-			record.Snapshot = inst.writeSnapshot()
-			recordErr = fsutil.WriteJSON(inst.tenant.inventory.path, record)
-		}
-	}
-
-	inst.tenant.logRefreshFailure(recordErr)
-	if err != nil {
-		return fmt.Errorf("close the TSDB of tenant %s: %w", inst.tenant.id, err)
-	}
-	return nil
 }

@@ -77,7 +77,7 @@ func (s *tenantSet) setEmpty(t *tenantDB, held *ingesterapi.Coverage) {
 // emptyCoverage returns the coverage of an idle TSDB that has no local blocks. It returns nil if the
 // TSDB has blocks, or if reads must report a loss. The head must have no samples.
 func (inst *tsdbInstance) emptyCoverage() *ingesterapi.Coverage {
-	if len(inst.db.Blocks()) > 0 || len(inst.blocks.Lost()) > 0 || inst.lossUnrecorded.Load() {
+	if len(inst.db.Blocks()) > 0 || len(inst.blocks.Lost()) > 0 || inst.uploader.lossUnrecorded.Load() {
 		return nil
 	}
 	return new(inst.localState())

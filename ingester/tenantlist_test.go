@@ -114,9 +114,9 @@ func TestTenantWithUnreportedLossIsNotEmpty(t *testing.T) {
 	inst := f.tenants.get("a").instance
 	require.NotNil(t, inst.emptyCoverage())
 
-	inst.lossUnrecorded.Store(true)
+	inst.uploader.lossUnrecorded.Store(true)
 	require.Nil(t, inst.emptyCoverage())
-	inst.lossUnrecorded.Store(false)
+	inst.uploader.lossUnrecorded.Store(false)
 	inst.blocks.SetQuarantined([]recovery.QuarantinedBlock{{MaxTime: 1}})
 	require.Nil(t, inst.emptyCoverage())
 }

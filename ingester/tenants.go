@@ -194,7 +194,7 @@ func (s *tenantSet) start(ctx context.Context) error {
 		g.Go(func() error {
 			inst, err := t.acquire(ctx)
 			if err == nil {
-				s.ing.recordLossAtStart(ctx, inst)
+				inst.uploader.recordLossAtStart(ctx)
 				inst.release()
 			}
 			return ctx.Err()

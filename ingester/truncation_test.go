@@ -87,8 +87,8 @@ func TestPushWaitsOnlyBrieflyForHeadCompaction(t *testing.T) {
 	f.push(new(batch).floats(named("x"), 1, t0))
 	f.clock.advance(2 * time.Hour)
 	inst := f.openInstance()
-	inst.compactLock <- struct{}{}
-	inst.compacting.Store(true)
+	inst.compactor.lock <- struct{}{}
+	inst.compactor.running.Store(true)
 	// The first sample of x is committed before the second, older one. Series y then makes the
 	// batch span more than an hour.
 	b := new(batch).floats(named("x"), 1, t0+2*minute).floats(named("x"), 1, t0+minute).floats(named("y"),
@@ -101,8 +101,8 @@ func TestPushWaitsOnlyBrieflyForHeadCompaction(t *testing.T) {
 		require.Equal(t, errkind.Unavailable, errkind.Of(err))
 		require.NotZero(t, errkind.RetryAfter(err))
 	}
-	inst.compacting.Store(false)
-	<-inst.compactLock
+	inst.compactor.running.Store(false)
+	<-inst.compactor.lock
 	require.Equal(t, 4, f.push(b).Floats, "samples from the failed pushes must count as stored")
 	require.Equal(t, floatsOf(1, t0, t0+minute, t0+2*minute), f.read()[named("x").String()])
 }

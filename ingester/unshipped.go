@@ -37,7 +37,7 @@ func (i *Ingester) TenantUnshipped(tenantID string) (ingesterapi.Unshipped, erro
 	// an empty head reports the end of the last block as its minimum time.
 	if oldest := inst.oldestInMemory(); oldest != everythingShipped && u.Series > 0 {
 		u.Memory = ingesterapi.TimeRange{
-			MinTime: oldest, MaxTime: max(oldest, inst.maxTime.Load(), inst.db.Head().MaxOOOTime()) + 1,
+			MinTime: oldest, MaxTime: max(oldest, inst.appender.maxTime.Load(), inst.db.Head().MaxOOOTime()) + 1,
 		}
 	}
 

@@ -111,7 +111,7 @@ func (u *tenantUpload) advance(ctx context.Context) (done bool, _ error) {
 	if !u.flushed {
 		return false, u.flushIfDue(ctx, inst)
 	}
-	if err := inst.reportQuarantine(); err != nil {
+	if err := inst.uploader.reportQuarantine(); err != nil {
 		return false, err
 	}
 	return !slices.ContainsFunc(inst.blocks.Unshipped(inst.db.Blocks()),
@@ -120,27 +120,27 @@ func (u *tenantUpload) advance(ctx context.Context) (done bool, _ error) {
 
 func (u *tenantUpload) flushIfDue(ctx context.Context, inst *tsdbInstance) error {
 	i := u.tenant.ing
-	upTo := min(u.newest, inst.maxTime.Load()) // A reset of the head lowers its newest time.
+	upTo := min(u.newest, inst.appender.maxTime.Load()) // A reset of the head lowers its newest time.
 	switch {
 	case time.Now().Before(u.notBefore):
 		u.logDelay("its out-of-order window is less than 1 hour")
 		return nil
-	case inst.flushEnd(i.now()) < upTo:
+	case inst.appender.flushEnd(i.now()) < upTo:
 		u.logDelay("it has samples with future timestamps")
 		return nil
 	case inst.db.Head().MinTime() < i.now().Add(-backfillAge).UnixMilli():
 		u.logDelay("its old samples can need many blocks")
 	}
 
-	defer inst.recordFlush()
-	if _, err := inst.compactHead(ctx, upTo); err != nil {
+	defer inst.appender.recordFlush()
+	if _, err := inst.compactor.compact(ctx, upTo); err != nil {
 		return err
 	}
 	u.flushed = true
 	for _, b := range inst.db.Blocks() {
 		u.blocks = append(u.blocks, b.Meta().ULID)
 	}
-	wake(i.shipWake)
+	wake(i.maintenance.shipWake)
 	return nil
 }
 
@@ -155,7 +155,7 @@ func (u *tenantUpload) logDelay(reason string) {
 // newestSample returns the timestamp of the newest sample, or math.MinInt64. After a reset of the head, that
 // sample can be in a block.
 func (inst *tsdbInstance) newestSample() int64 {
-	inHead := max(inst.maxTime.Load(), inst.db.Head().MaxOOOTime())
+	inHead := max(inst.appender.maxTime.Load(), inst.db.Head().MaxOOOTime())
 	newest := inHead
 	for _, b := range inst.db.Blocks() {
 		// The end of an out-of-order block is rounded up to that of its block range.

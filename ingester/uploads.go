@@ -25,17 +25,17 @@ const (
 
 // shipLoop uploads the new blocks of all tenants until ctx is canceled. A round does not wait for
 // the slow tenants of the previous round.
-func (i *Ingester) shipLoop(ctx context.Context) error {
+func (m *maintenance) shipLoop(ctx context.Context) error {
 	var g errgroup.Group
 	g.SetLimit(shipConcurrency)
-	for range service.Ticks(ctx, service.Schedule{Interval: i.cfg.ShipInterval, Wake: i.shipWake}) {
-		for _, t := range i.tenants.all() {
+	for range service.Ticks(ctx, service.Schedule{Interval: m.ing.cfg.ShipInterval, Wake: m.shipWake}) {
+		for _, t := range m.ing.tenants.all() {
 			if t.shipRequests.Add(1) > 1 {
 				continue // The tenant's running goroutine serves this request.
 			}
 			g.Go(func() error {
 				for n := t.shipRequests.Load(); n > 0 && ctx.Err() == nil; n = t.shipRequests.Add(-n) {
-					i.shipIfDue(ctx, t)
+					m.shipIfDue(ctx, t)
 				}
 				return nil
 			})
@@ -46,43 +46,45 @@ func (i *Ingester) shipLoop(ctx context.Context) error {
 }
 
 // shipIfDue uploads the new blocks of an open tenant, unless it is backing off after a failed upload.
-func (i *Ingester) shipIfDue(ctx context.Context, t *tenantDB) {
+func (m *maintenance) shipIfDue(ctx context.Context, t *tenantDB) {
 	inst := t.tryAcquire()
 	if inst == nil {
 		return
 	}
 	defer inst.release()
-	if i.now().Before(inst.blocks.NextShip()) {
+	if m.ing.now().Before(inst.blocks.NextShip()) {
 		return
 	}
 	// Shipping also looks up each local block in the manifest, to determine which blocks
 	// may be deleted. Prometheus deletes them at its next reload, within a minute.
-	if err := i.ship(ctx, inst); err != nil && ctx.Err() == nil {
-		i.log.Warn("block upload failed", "tenant", t.id, "err", err, "kind", errkind.Of(err).String())
+	if err := inst.uploader.ship(ctx); err != nil && ctx.Err() == nil {
+		m.ing.log.Warn("block upload failed", "tenant", t.id, "err", err, "kind", errkind.Of(err).String())
 	}
 }
 
 // upload uploads a block once an upload slot is free.
-func (i *Ingester) upload(ctx context.Context, bkt bucket.Bucket, tenant, dir, writer string) (manifest.Block, error) {
+func (m *maintenance) upload(
+	ctx context.Context, bkt bucket.Bucket, tenant, dir, writer string,
+) (manifest.Block, error) {
 	select {
-	case i.uploadSlots <- struct{}{}:
-		defer func() { <-i.uploadSlots }()
+	case m.uploadSlots <- struct{}{}:
+		defer func() { <-m.uploadSlots }()
 	case <-ctx.Done():
 		return manifest.Block{}, ctx.Err()
 	}
-	defer i.gc.begin()()
+	defer m.gc.begin()()
 
-	opts := block.Options{Writer: writer, TenantLabel: i.cfg.CortexTenantLabel}
+	opts := block.Options{Writer: writer, TenantLabel: m.ing.cfg.CortexTenantLabel}
 	id, err := ulid.Parse(filepath.Base(dir))
 	if err != nil {
 		return manifest.Block{}, err
 	}
-	m, err := i.catalog.Current(ctx, tenant)
+	current, err := m.ing.catalog.Current(ctx, tenant)
 	if err != nil {
 		return manifest.Block{}, err
 	}
-	if t := i.tenants.get(tenant); t != nil {
-		opts.DeletedThrough = t.deletions.State().CursorOf(id).DeletedThrough(m)
+	if t := m.ing.tenants.get(tenant); t != nil {
+		opts.DeletedThrough = t.deletions.State().CursorOf(id).DeletedThrough(current)
 	}
 	return block.UploadWithOptions(ctx, bkt, tenant, dir, opts)
 }

@@ -16,7 +16,7 @@ import (
 // shipAll runs one round of shipLoop and waits for it.
 func (f *fixture) shipAll(ctx context.Context) {
 	for _, t := range f.tenants.all() {
-		f.shipIfDue(ctx, t)
+		f.maintenance.shipIfDue(ctx, t)
 	}
 }
 

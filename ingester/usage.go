@@ -45,7 +45,7 @@ func (i *Ingester) Usage(
 	ctx context.Context, selected tenant.Selection, ago time.Duration, label string,
 ) (since time.Time, all []TenantUsage, _ error) {
 	now := i.now()
-	since, before := i.history.countsAgo(now, ago)
+	since, before := i.maintenance.history.countsAgo(now, ago)
 	for _, t := range i.tenants.all() {
 		if !selected.Has(t.id) {
 			continue
@@ -83,7 +83,7 @@ func (t *tenantDB) countSeries(ctx context.Context, req activeseries.Request) (a
 	if cluster, ok := t.ing.limits.(locallimits.Ingester); ok {
 		req.Owner = cluster.Owner(t.id)
 	}
-	counts, err := inst.active.Count(ctx, inst.db.Head(), req)
+	counts, err := inst.appender.active.Count(ctx, inst.db.Head(), req)
 	if err != nil {
 		return counts, fmt.Errorf("count the series of tenant %s: %w", t.id, err)
 	}

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math"
 	"slices"
-	"time"
 
 	"github.com/prometheus/prometheus/model/histogram"
 	"github.com/prometheus/prometheus/model/labels"
@@ -16,269 +15,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/internal/tracing"
 )
-
-// truncationWait limits how long a push waits for a head compaction to finish. The wait must be
-// short, because later pushes meanwhile pile up in a buffer that all tenants share.
-const truncationWait = time.Second
-
-// Push stores a batch of samples for one tenant, and writes the outcome to r. The content of r is
-// valid only if Push returns nil. Push keeps references to the label sets and histograms in b, but
-// the caller may reuse the rest of b afterwards.
-//
-// After an error, the caller must treat the whole batch as failed, even though some samples may
-// have been stored. A retry is always safe, because a sample that is already stored counts as a
-// success. Errors include:
-//   - errkind.Unavailable if the ingester is starting, stopping or out of disk space, or if a write
-//     to the tenant's WAL has failed, or if old samples must wait for the deletion of local blocks.
-//   - errkind.Invalid if the tenant ID is invalid, or if the batch alone exceeds the limit on local
-//     blocks.
-//   - errkind.Gone if the tenant is marked for deletion.
-//
-// Push is safe for concurrent use. Pushes for the same tenant are serialized.
-func (i *Ingester) Push(ctx context.Context, tenantID string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
-	ctx, span := tracing.Start(ctx, "ingester.push")
-	err := i.push(ctx, tenantID, b, r)
-	endPushSpan(span, tenantID, r, err)
-	return err
-}
-
-func (i *Ingester) push(
-	ctx context.Context, tenantID string, b *ingesterapi.Batch, r *ingesterapi.PushResult,
-) (err error) {
-	r.Reset()
-	begin := time.Now()
-	if err := i.checkServing(); err != nil {
-		return err
-	}
-
-	// Count the push before reading readOnly. If readOnly is set and the count is zero, no further
-	// push can then succeed.
-	i.pushing.Add(1)
-	defer i.pushing.Add(-1)
-	if i.readOnly.Load() {
-		return unavailable(errReadOnly, time.Second)
-	}
-
-	// Track the write only from here on, because starting, stopping and draining are not faults.
-	write := i.writes.Begin()
-	defer func() {
-		if errors.Is(err, errSwitchingST) || errors.Is(err, errDeletedSamples) {
-			write.Pause() // One tenant's limit is not a fault of this ingester.
-			return
-		}
-		write.End(tenantID, err)
-	}()
-	if err := i.free.check(); err != nil {
-		return err
-	}
-	if err := i.tenantDeletions.checkNotDeleted(tenantID); err != nil {
-		return err
-	}
-
-	t, err := i.tenants.getOrCreate(tenantID)
-	if errors.Is(err, errTenantLimit) {
-		i.tenants.recordRejected(tenantID)
-	}
-	if err != nil {
-		return err
-	}
-	t.applyStartTimestamps(ctx)
-	err = i.pushTo(ctx, t, b, r)
-	if errors.Is(err, errFutureSamples) {
-		t.waitReopened(ctx)
-		err = i.pushTo(ctx, t, b, r)
-	}
-	if errors.Is(err, errDeletedSamples) {
-		t.mu.Lock()
-		_ = t.awaitSeal(ctx) // The next attempt reports any error.
-		t.mu.Unlock()
-		err = i.pushTo(ctx, t, b, r)
-	}
-	if errors.Is(err, errBlockLimit) {
-		t.logBlockLimit(err)
-	}
-	if err != nil {
-		return err
-	}
-
-	rate := &t.rate
-	if b.InOrderOnly {
-		rate = &t.ruleRate
-	}
-	rate.Add(r.Floats+r.Histograms, i.now())
-	t.recordDeferred(r)
-	if len(r.Rejected) > 0 {
-		t.rejected.add(b, r.Rejected, i.now())
-	}
-	i.metrics.observePush(b, r, i.limits.StartTimestamps(tenantID))
-	i.metrics.pushSeconds.Observe(time.Since(begin).Seconds())
-	return nil
-}
-
-// pushTo appends a batch to the TSDB of t, and waits until it is as durable as Config.WALSync
-// requires.
-func (i *Ingester) pushTo(ctx context.Context, t *tenantDB, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
-	inst, err := t.acquire(ctx)
-	if err != nil {
-		return err
-	}
-	defer inst.release()
-
-	if t.empty.Load() != nil { // Queriers must call this ingester again before the write is acknowledged.
-		i.tenants.setEmpty(t, nil)
-	}
-	if n := t.metadata.Put(b.Metadata, i.limits.MaxMetadata(t.id), i.now()); n > 0 {
-		i.metrics.metadataDropped.Add(float64(n))
-	}
-
-	if err := inst.learnDeletionsBefore(ctx, b); err != nil {
-		return err
-	}
-	err = inst.append(ctx, b, r)
-	if blockedByCompaction(err) {
-		err = inst.appendAgain(ctx, b, r, err)
-	}
-	if err != nil {
-		return err
-	}
-
-	// Sync even if all samples were duplicates, because their first copies may not be on disk yet.
-	if err := i.wal.Committed(ctx, t.dir); err != nil {
-		return err
-	}
-
-	if inst.needsCompaction() && inst.compactionWanted.CompareAndSwap(false, true) {
-		wake(i.compactionWake)
-	}
-	return nil
-}
-
-// blockedByCompaction reports whether an append failed only because of a running head compaction.
-func blockedByCompaction(err error) bool {
-	return errors.Is(err, errTruncating) || errors.Is(err, errOOOPaused)
-}
-
-// appendAgain repeats an append that a head compaction has blocked with err. It waits at most truncationWait.
-// Part of the batch may be committed. Appending it again is safe, because stored samples count as a success.
-func (inst *tsdbInstance) appendAgain(
-	ctx context.Context, b *ingesterapi.Batch, r *ingesterapi.PushResult, err error,
-) error {
-	wait, cancel := context.WithTimeout(ctx, truncationWait)
-	defer cancel()
-	for errors.Is(err, errOOOPaused) {
-		if inst.oooPause.wait(wait); wait.Err() != nil {
-			return unavailable(err, time.Second)
-		}
-		err = inst.append(ctx, b, r)
-	}
-	if !errors.Is(err, errTruncating) {
-		return err
-	}
-
-	select {
-	case inst.compactLock <- struct{}{}: // The head compaction has finished.
-		defer func() { <-inst.compactLock }()
-		return inst.append(ctx, b, r)
-	case <-wait.Done():
-		return unavailable(err, time.Second)
-	}
-}
-
-// observePush updates the metrics for a successful push. storesST is true if start timestamps are
-// stored.
-func (m *metrics) observePush(b *ingesterapi.Batch, r *ingesterapi.PushResult, storesST bool) {
-	m.samples.WithLabelValues("float").Add(float64(r.Floats))
-	m.samples.WithLabelValues("histogram").Add(float64(r.Histograms))
-	m.exemplars.Add(float64(r.Exemplars))
-	for i := range r.Rejected {
-		if f := &r.Rejected[i]; f.Reason != ingesterapi.ReasonDeferred {
-			m.rejected.WithLabelValues(string(f.Reason)).Add(float64(f.Floats + f.Histograms))
-		}
-	}
-
-	if storesST {
-		return
-	}
-	n := 0
-	for i := range b.Floats {
-		if b.Floats[i].ST != 0 {
-			n++
-		}
-	}
-	for i := range b.Histograms {
-		if b.Histograms[i].ST != 0 {
-			n++
-		}
-	}
-	m.startTimestampsDropped.Add(float64(n))
-}
-
-// append appends a batch of samples to the TSDB and commits it. It holds appendMu throughout, so
-// that a tenant has only one open appender at a time.
-func (inst *tsdbInstance) append(ctx context.Context, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
-	inst.lockAppend(ctx)
-	defer inst.appendMu.Unlock()
-	_, span := tracing.Start(ctx, "ingester.append")
-	defer span.End()
-
-	if inst.broken != nil {
-		return unavailable(errReopening, time.Second)
-	}
-	if err := inst.applyLimits(); err != nil {
-		return errkind.Wrap(errkind.Unavailable, err)
-	}
-	deletions := inst.tenant.deletions.State()
-	if err := inst.admitCorrections(ctx, b, deletions); err != nil {
-		return err
-	}
-	if err := inst.admitBackfill(b); err != nil {
-		return err
-	}
-	if !inst.logsRecorded {
-		if err := inst.recordLogs(); err != nil {
-			return inst.fail(
-				fmt.Errorf("failed to save the list of WAL segments, which is used to detect lost files: %w", err))
-		}
-	}
-
-	p := &inst.push
-	p.begin(ctx, b, r)
-	defer p.end()
-	r.LastDeletion = deletions.Newest.CreatedAt
-	newest := inst.maxTime.Load()
-	if err := p.prepareOrigins(); err != nil {
-		r.Reset()
-		return err
-	}
-	err := p.run()
-	p.checkOrigins()
-	if err == nil {
-		inst.writers.observe(b, r)
-		inst.active.Observe(b, r, inst.tenant.ing.now())
-		// A sender repeats a deferred request and sends nothing newer, so the head never becomes full. The
-		// tenant must become idle instead, because only a head compaction frees its series.
-		if inst.maxTime.Load() > newest || !slices.ContainsFunc(r.Rejected, isDeferred) {
-			inst.lastAppend.Store(inst.tenant.ing.now().UnixMilli())
-		}
-		return nil
-	}
-
-	r.Reset()
-	if errors.Is(err, errFutureSamples) {
-		inst.tenant.resetHead(inst)
-	}
-	return err
-}
-
-// fail handles a failed WAL write. It makes the TSDB reject all further writes, because the WAL can
-// no longer be trusted, and starts to reopen the TSDB. The caller must hold appendMu.
-func (inst *tsdbInstance) fail(err error) error {
-	inst.broken = err
-	inst.tenant.fail(inst, err)
-	return unavailable(err, time.Second)
-}
 
 // sampleIndex identifies a sample in a batch. series is an index into Batch.Series. index is an
 // index into Batch.Floats, or into Batch.Histograms if histogram is set.
@@ -292,12 +29,12 @@ type sampleIndex struct {
 // its buffers. As a result, appending a float sample to a series whose numeric ID is known does not
 // allocate. See BenchmarkPush.
 type pusher struct {
-	instance *tsdbInstance
+	appender *appender
 	ctx      context.Context //nolint:containedctx // It is set only during a push.
 	b        *ingesterapi.Batch
 	r        *ingesterapi.PushResult
 
-	app    storage.AppenderV2 // open from the first sample until the commit, otherwise nil
+	tx     storage.AppenderV2 // open from the first sample until the commit, otherwise nil
 	seen   seenTable          // last timestamp of each series in the open appender
 	queued []sampleIndex      // samples in the open appender
 	// ooo holds the samples that are not the newest of their series. handleOOO processes them after
@@ -330,9 +67,9 @@ func (p *pusher) begin(ctx context.Context, b *ingesterapi.Batch, r *ingesterapi
 	p.ctx = ctx
 	p.b, p.r = b, r
 	p.pressureChecked, p.histograms.deferred = false, nil
-	p.futureLimit = p.instance.tenant.ing.now().Add(maxClockSkew).UnixMilli()
+	p.futureLimit = p.appender.tenant.ing.now().Add(maxClockSkew).UnixMilli()
 	p.seen.reserve(len(b.Series))
-	r.TSDBEpoch = p.instance.tsdbEpoch
+	r.TSDBEpoch = p.appender.inst.tsdbEpoch
 	r.Refs = slices.Grow(r.Refs[:0], len(b.Series))[:len(b.Series)]
 	clear(r.Refs)
 }
@@ -343,11 +80,11 @@ const maxPooledSamples = 256 << 10
 // end cleans up after a push, so that p can be reused. It rolls back the TSDB appender if one is
 // still open, clears the pointers to the pushed samples, and frees oversized buffers.
 func (p *pusher) end() {
-	if p.app != nil {
-		if err := p.app.Rollback(); err != nil && p.instance.broken == nil {
-			_ = p.instance.fail(err) // Rollback writes new series to the WAL, so the WAL may now have a torn record.
+	if p.tx != nil {
+		if err := p.tx.Rollback(); err != nil && p.appender.broken == nil {
+			_ = p.appender.fail(err) // Rollback writes new series to the WAL, so the WAL may now have a torn record.
 		}
-		p.app = nil
+		p.tx = nil
 	}
 
 	p.ctx, p.b, p.r, p.outcomes = nil, nil, nil, nil
@@ -383,21 +120,21 @@ func (p *pusher) run() error {
 // openAppender starts a new TSDB appender. It also saves the current values of the TSDB's counters.
 // The commit method compares against them to detect samples that Prometheus dropped silently.
 func (p *pusher) openAppender() {
-	p.app = p.instance.db.AppenderV2(context.Background())
+	p.tx = p.appender.db.AppenderV2(context.Background())
 	p.seen.clear()
 	p.histograms.samples = p.histograms.samples[:0]
 	p.lowest, p.highest = math.MaxInt64, math.MinInt64
-	p.appendedBefore, p.wblFailuresBefore = p.instance.counters.Appended(), p.instance.counters.WBLFailures()
+	p.appendedBefore, p.wblFailuresBefore = p.appender.counters.Appended(), p.appender.counters.WBLFailures()
 }
 
 // refOf returns the reference of s, or 0 if s is a new series. It opens the appender if necessary.
 func (p *pusher) refOf(s *ingesterapi.Series) storage.SeriesRef {
-	if p.app == nil {
+	if p.tx == nil {
 		p.openAppender()
 	}
 	ref := storage.SeriesRef(s.Ref)
 	if ref == 0 {
-		if g, ok := p.app.(storage.GetRef); ok {
+		if g, ok := p.tx.(storage.GetRef); ok {
 			ref, _ = g.GetRef(s.Labels, s.Labels.Hash())
 		}
 	}
@@ -409,7 +146,7 @@ func (p *pusher) refOf(s *ingesterapi.Series) storage.SeriesRef {
 // corresponding index in Batch.Histograms.
 func (p *pusher) appendSeries(i, floats, histograms int) error {
 	s := &p.b.Series[i]
-	if s.Ref != 0 && p.b.TSDBEpoch != p.instance.tsdbEpoch {
+	if s.Ref != 0 && p.b.TSDBEpoch != p.appender.inst.tsdbEpoch {
 		p.r.Stale = append(p.r.Stale, i)
 		return nil
 	}
@@ -490,7 +227,7 @@ func (p *pusher) appendSample(ref storage.SeriesRef, lset labels.Labels, at samp
 	if at.histogram {
 		newRef, err = p.appendHistogram(ref, lset, at.index)
 	} else { // A float cannot enlarge its series.
-		newRef, err = p.app.Append(ref, lset, st, t, v, nil, nil, storage.AOptions{RejectOutOfOrder: true})
+		newRef, err = p.tx.Append(ref, lset, st, t, v, nil, nil, storage.AOptions{RejectOutOfOrder: true})
 	}
 	if err == nil && newRef == 0 {
 		err = errors.New("TSDB append returned no series reference")
@@ -551,30 +288,30 @@ func (p *pusher) handleAppendError(at sampleIndex, err error) error {
 // happens, this method counts none of the samples yet. It queues them all for handleOOO, the
 // out-of-order path, which checks each sample individually.
 func (p *pusher) commit() error {
-	if p.app == nil {
+	if p.tx == nil {
 		return nil
 	}
 
-	inst := p.instance
-	if err := inst.checkTruncation(p.lowest, p.highest); err != nil {
+	a := p.appender
+	if err := a.checkTruncation(p.lowest, p.highest); err != nil {
 		return err
 	}
 
-	err := p.app.Commit()
-	p.app = nil
+	err := p.tx.Commit()
+	p.tx = nil
 	p.countCommit() // Even a failed Commit may have stored samples.
 	if err != nil {
-		return inst.fail(fmt.Errorf("commit: %w", err))
+		return a.fail(fmt.Errorf("commit: %w", err))
 	}
-	if inst.counters.WBLFailures() != p.wblFailuresBefore {
-		return inst.fail(errWBL)
+	if a.counters.WBLFailures() != p.wblFailuresBefore {
+		return a.fail(errWBL)
 	}
 
 	p.countMergedHistograms()
-	inst.lowestSinceCompaction = min(inst.lowestSinceCompaction, p.lowest)
-	inst.maxTime.Store(max(inst.maxTime.Load(), p.highest))
+	a.lowestSinceCompaction = min(a.lowestSinceCompaction, p.lowest)
+	a.maxTime.Store(max(a.maxTime.Load(), p.highest))
 
-	kept := inst.counters.Appended() - p.appendedBefore
+	kept := a.counters.Appended() - p.appendedBefore
 	if int(kept) != len(p.queued) {
 		for _, at := range p.queued {
 			at.appended = true
@@ -660,59 +397,5 @@ func (p *pusher) undoRejections(series int) {
 	for n := len(p.r.Rejected); n > 0 && p.r.Rejected[n-1].Series == series; n-- {
 		delete(p.rejections, rejectionKey{int32(series), p.r.Rejected[n-1].Reason})
 		p.r.Rejected = p.r.Rejected[:n-1]
-	}
-}
-
-// seenTable is a hash table that holds the last timestamp of each series written to the current
-// TSDB appender. It uses open addressing. Incrementing the epoch field invalidates all entries at
-// once, so the table can be reused without allocating or clearing memory.
-type seenTable struct {
-	entries []seenEntry // length is a power of two; at most half full
-	epoch   uint32
-}
-
-// seenEntry is a hash table slot that holds the last timestamp appended to one series. A slot whose
-// epoch differs from the table's current epoch counts as empty. The whole table can therefore be
-// cleared by incrementing its epoch.
-type seenEntry struct {
-	ref   storage.SeriesRef
-	t     int64
-	epoch uint32
-	stale bool // true if the last sample is a float stale marker
-}
-
-// reserve empties this hash table and sizes it to hold the last timestamps of n series.
-func (s *seenTable) reserve(n int) {
-	size := 64
-	for size < 2*n {
-		size *= 2
-	}
-	if len(s.entries) < size || len(s.entries) > 64*size {
-		s.entries, s.epoch = make([]seenEntry, size), 0
-	}
-	s.clear()
-}
-
-func (s *seenTable) clear() {
-	if s.epoch++; s.epoch == 0 {
-		clear(s.entries)
-		s.epoch = 1
-	}
-}
-
-// find returns the hash table entry for a series. If the series is not in the table, find returns a
-// free entry, which the caller may fill. A free entry is valid only until another entry is filled.
-//
-// Series tend to arrive in the order of their references. The first probe uses the reference without a
-// hash, so that the CPU can prefetch the following entries. That saves about 6% of the CPU time in the
-// ingestion benchmark.
-func (s *seenTable) find(ref storage.SeriesRef) *seenEntry {
-	mask := uint64(len(s.entries) - 1)
-	step := uint64(ref)*0x9E3779B97F4A7C15>>32 | 1 // An odd step visits every entry.
-	for i := uint64(ref) & mask; ; i = (i + step) & mask {
-		// An entry is free if its epoch differs from that of the table.
-		if e := &s.entries[i]; e.epoch != s.epoch || e.ref == ref {
-			return e
-		}
 	}
 }
