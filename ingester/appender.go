@@ -1,6 +1,7 @@
 package ingester
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -36,6 +37,8 @@ type appender struct {
 	// maxTime is the highest timestamp that was appended in order. The head's own maximum time is
 	// not suitable, because truncation also raises it.
 	maxTime atomic.Int64
+	// newestRejected is the highest timestamp that a series limit has rejected.
+	newestRejected atomic.Int64
 	// oooPending is set if samples were appended out of order since the last out-of-order
 	// compaction.
 	oooPending   atomic.Bool
@@ -43,8 +46,7 @@ type appender struct {
 	// manifestRead and checkedDeletion keep learnDeletionsBefore from repeating its bucket requests.
 	manifestRead       atomic.Bool
 	checkedDeletion    atomic.Int64
-	streamFilesFailing atomic.Bool          // see CheckStreamFiles
-	active             activeseries.Tracker // has its own lock
+	streamFilesFailing atomic.Bool // see CheckStreamFiles
 
 	// mu is held from AppenderV2 until Commit, and guards the fields below. With two concurrent
 	// TSDB appenders, Commit could drop samples that Append has accepted.
@@ -58,7 +60,10 @@ type appender struct {
 	counters    *tsdbmetrics.Metrics
 	limiter     *serieslimit.Limiter
 	limitsEpoch uint64
-	exemplars   exemplarBuffer
+	window      time.Duration // the tenant's out-of-order window at limitsEpoch
+	// outOfOrder is true once the TSDB has that window. Many tenants never need it. See recovery.Result.OutOfOrder.
+	outOfOrder bool
+	exemplars  exemplarBuffer
 	// minValidTime is the minimum timestamp for in-order samples. Unlike the head's own value, it
 	// never decreases.
 	minValidTime int64
@@ -74,15 +79,16 @@ type appender struct {
 // open prepares the appender for the first push. The caller must call close, also after an error.
 func (a *appender) open(ctx context.Context, inst *tsdbInstance, opened *recovery.Result) (err error) {
 	head := inst.db.Head()
-	a.inst, a.db, a.push.appender = inst, inst.db, a
+	a.inst, a.db, a.push.appender, a.outOfOrder = inst, inst.db, a, opened.OutOfOrder
 	a.minValidTime, a.lowestSinceCompaction = math.MinInt64, math.MaxInt64
 	for _, b := range a.db.Blocks() {
 		if m := b.Meta(); !m.Compaction.FromOutOfOrder() {
 			a.minValidTime = max(a.minValidTime, m.MaxTime)
 		}
 	}
-	a.lastAppend.Store(a.tenant.ing.now().UnixMilli())
+	a.lastAppend.Store(cmp.Or(a.tenant.lastAppendAtPark.Swap(0), a.tenant.ing.now().UnixMilli()))
 	a.maxTime.Store(head.MaxTime())
+	a.newestRejected.Store(math.MinInt64)
 	a.oooPending.Store(head.MaxOOOTime() != math.MinInt64)
 	a.writers = newWriterWatch(inst)
 	a.openOrigins()
@@ -145,10 +151,10 @@ func (a *appender) append(ctx context.Context, b *ingesterapi.Batch, r *ingester
 	p.checkOrigins()
 	if err == nil {
 		a.writers.observe(b, r)
-		a.active.Observe(b, r, a.tenant.ing.now())
-		// A sender repeats a deferred request and sends nothing newer, so the head never becomes full. The
-		// tenant must become idle instead, because only a head compaction frees its series.
-		if a.maxTime.Load() > newest || !slices.ContainsFunc(r.Rejected, isDeferred) {
+		// A tenant whose writes are rejected must become idle, because that frees its memory. A sender repeats a
+		// deferred request and sends nothing newer.
+		if a.maxTime.Load() > newest || len(r.Rejected) == 0 ||
+			r.Floats+r.Histograms > 0 && !slices.ContainsFunc(r.Rejected, isDeferred) {
 			a.lastAppend.Store(a.tenant.ing.now().UnixMilli())
 		}
 		return nil
@@ -163,7 +169,7 @@ func (a *appender) append(ctx context.Context, b *ingesterapi.Batch, r *ingester
 
 // blockedByCompaction reports whether an append failed only because of a running head compaction.
 func blockedByCompaction(err error) bool {
-	return errors.Is(err, errTruncating) || errors.Is(err, errOOOPaused)
+	return errors.Is(err, errTruncating) || errors.Is(err, errOOOPaused) || errors.Is(err, errNoWindowYet)
 }
 
 // appendAgain repeats an append that a head compaction has blocked with err. It waits at most truncationWait.
@@ -179,7 +185,7 @@ func (a *appender) appendAgain(
 		}
 		err = a.append(ctx, b, r)
 	}
-	if !errors.Is(err, errTruncating) {
+	if !blockedByCompaction(err) {
 		return err
 	}
 
@@ -188,6 +194,10 @@ func (a *appender) appendAgain(
 		return unavailable(err, time.Second)
 	}
 	defer release()
+	a.betweenAppends(func() { err = a.configure(a.window, true) }) // The push cannot take the lock again.
+	if err != nil {
+		return errkind.Wrap(errkind.Unavailable, err)
+	}
 	return a.append(ctx, b, r)
 }
 
@@ -211,7 +221,7 @@ func (a *appender) lockTraced(ctx context.Context) {
 }
 
 // applyLimits reconfigures the TSDB if the tenant's limits have changed. During a head compaction, it
-// does nothing, and a later push applies the change. The caller must hold appender.mu.
+// does nothing, and a later push applies the change. The caller must hold a.mu.
 func (a *appender) applyLimits() error {
 	limits := a.tenant.ing.limits
 	epoch := limits.Epoch(a.tenant.id)
@@ -220,24 +230,46 @@ func (a *appender) applyLimits() error {
 	}
 	a.reserveExemplars(0)
 
-	// Reconfiguring must not overlap with a head compaction, because Prometheus replaces its
-	// out-of-order WAL without a lock.
 	release := a.inst.compactor.tryExclude()
 	if release == nil {
 		return nil
 	}
 	defer release()
+	if err := a.configure(limits.OutOfOrderTimeWindow(a.tenant.id), a.outOfOrder); err != nil {
+		return err
+	}
+	a.limitsEpoch = epoch
+	return nil
+}
 
-	window := limits.OutOfOrderTimeWindow(a.tenant.id).Milliseconds()
+// requireOutOfOrder must precede the append of an exemplar or of an out-of-order sample. The caller must hold a.mu.
+func (a *appender) requireOutOfOrder() error {
+	if a.outOfOrder || a.window == 0 {
+		return nil
+	}
+	release := a.inst.compactor.tryExclude()
+	if release == nil {
+		return errNoWindowYet
+	}
+	defer release()
+	return errkind.Wrap(errkind.Unavailable, a.configure(a.window, true))
+}
+
+// configure sets a.window and a.outOfOrder, and applies them to the TSDB. The caller must hold a.mu, and must
+// exclude head compactions, because Prometheus replaces its out-of-order WAL without a lock.
+func (a *appender) configure(window time.Duration, outOfOrder bool) error {
+	var applied int64
+	if outOfOrder {
+		applied = window.Milliseconds()
+	}
 	if err := a.db.ApplyConfig(&config.Config{StorageConfig: config.StorageConfig{
-		TSDBConfig:      &config.TSDBConfig{OutOfOrderTimeWindow: window},
+		TSDBConfig:      &config.TSDBConfig{OutOfOrderTimeWindow: applied},
 		ExemplarsConfig: &config.ExemplarsConfig{MaxExemplars: a.exemplars.configured},
 	}}); err != nil {
 		return fmt.Errorf("failed to apply limits of tenant %s: %w", a.tenant.id, err)
 	}
-
-	a.limitsEpoch = epoch
-	return a.counters.FindWBL(window > 0)
+	a.window, a.outOfOrder = window, outOfOrder
+	return a.counters.FindWBL(applied > 0)
 }
 
 // idle reports whether the tenant has had no writes for Config.IdleTimeout. Opening the TSDB counts
@@ -245,4 +277,16 @@ func (a *appender) applyLimits() error {
 func (a *appender) idle(now time.Time) bool {
 	// Use the absolute difference, because the clock may have been set back.
 	return now.Sub(time.UnixMilli(a.lastAppend.Load())).Abs() >= a.tenant.ing.cfg.IdleTimeout
+}
+
+func isDeferred(r ingesterapi.Rejection) bool { return r.Reason == ingesterapi.ReasonDeferred }
+
+// countSeries counts the series that the ring places on this ingester.
+func (a *appender) countSeries(ctx context.Context, req activeseries.Request) (activeseries.Counts, error) {
+	return a.limiter.Count(ctx, &a.mu, req)
+}
+
+// hasFullChunks reports whether the head may have chunks to write to a head chunk file.
+func (a *appender) hasFullChunks() bool {
+	return a.oooPending.Load() || a.counters.HeadChunks() > int64(a.db.Head().NumSeries())
 }

@@ -32,10 +32,11 @@ const (
 	// 100 series share a lock. That causes no contention, because a tenant has only one appender at
 	// a time.
 	stripeSize = 1024
-	// smallStripeSize replaces stripeSize if the tenant's series limit is at most smallTenantSeries
-	// when its TSDB is opened. The number of stripes does not limit the number of series.
-	smallStripeSize   = 64
-	smallTenantSeries = 10_000
+	// smallStripeSize replaces stripeSize if more than largeTenants TSDBs are open, and the tenant's WAL is
+	// smaller than largeLogBytes. The number of stripes does not limit the number of series. With few stripes, the
+	// writes of a large tenant only wait longer during the garbage collection of its head.
+	smallStripeSize             = 32
+	largeTenants, largeLogBytes = 8, 32 << 20
 	// headChunksWriteBuffer is the size of the write buffer that each open head allocates.
 	// Prometheus' default of 4 MiB assumes one head per process.
 	headChunksWriteBuffer = 64 << 10
@@ -100,6 +101,8 @@ type Options struct {
 	Accounts *memaccount.Accounts
 	// Pressure reports how close the process is to its memory limit. It may be nil.
 	Pressure func() memory.Pressure
+	// SeriesBudget is the memory for the series of all tenants. The zero value means no limit.
+	SeriesBudget memory.SeriesBudget
 	// Allocated is called with the approximate bytes of each new series, so that Pressure does not lag. It may be nil.
 	Allocated func(bytes int64)
 	// VolumeSpace replaces fsutil.Space if it is set. Tests use it to simulate a full disk.
@@ -171,6 +174,7 @@ func (c *Config) tsdbOptions(window time.Duration, exemplars int, blocksToDelete
 	series tsdb.SeriesLifecycleCallback, startTimestamps bool,
 ) *tsdb.Options {
 	o := tsdb.DefaultOptions()
+	o.NoLockfile = true // The process locks the whole data directory.
 	o.RetentionDuration = 0
 	o.MaxBytes = 0
 	o.MinBlockDuration = blockRange.Milliseconds()

@@ -41,6 +41,9 @@ func (p *pusher) storeExemplars() error {
 		return nil
 	}
 
+	if err := p.appender.requireOutOfOrder(); err != nil {
+		return err
+	}
 	before := p.appender.counters.DroppedExemplars()
 	// Use the older Appender, because AppenderV2 accepts an exemplar only together with an accepted
 	// sample, and remote-write clients send exemplars separately. Appender looks up the series and

@@ -36,3 +36,10 @@ func TestGCPercentIsRestoredByTheLastUser(t *testing.T) {
 	defer s.begin()()
 	require.Equal(t, usual, percent(), "an explicit GOGC must be respected")
 }
+
+func TestFixedMemoryOfTSDBsGetsNoGarbageReserve(t *testing.T) {
+	const live = 2500 * tsdbBaseBytes
+	require.Equal(t, defaultGCPercent, gcPercentFor(live, 10, false, false))
+	require.Equal(t, 50, gcPercentFor(live, 1250, false, false))
+	require.Equal(t, minGCPercent, gcPercentFor(live, 5000, true, false))
+}

@@ -22,14 +22,16 @@ type headCompactor struct {
 	lock     chan struct{}
 	running  atomic.Bool
 	progress compactionProgress
-	oooPause oooPause
+	oooPause pause // see errOOOPaused
+	oooBlock atomic.Pointer[oooBlock]
 	onGC     gcCallback
 	// oooReplayed is true while the head holds out-of-order samples from a replay. lock guards it.
 	oooReplayed bool
 	// chunkFileAtOpen is the result of newestChunkFile after the replay.
 	chunkFileAtOpen string
 
-	wanted atomic.Bool // set once a push has woken the housekeeping
+	early  earlyCompaction
+	wanted atomic.Bool // set once a full head has woken the housekeeping
 	// lastFlush is the time of the last successful compaction. retryAt is 0 unless the last one has failed. Both
 	// are in milliseconds since the Unix epoch.
 	lastFlush, retryAt atomic.Int64
@@ -41,7 +43,7 @@ func newHeadCompactor(t *tenantDB, options *tsdb.Options) *headCompactor {
 	c := &headCompactor{tenant: t, lock: make(chan struct{}, 1)}
 	c.onGC.SeriesLifecycleCallback, c.onGC.progress = options.SeriesLifecycleCallback, &c.progress
 	options.SeriesLifecycleCallback = &c.onGC
-	options.NewCompactorFunc = newCompactorFunc(&c.oooPause, &c.progress)
+	options.NewCompactorFunc = newCompactorFunc(c)
 	return c
 }
 
@@ -108,6 +110,7 @@ func (c *headCompactor) compactInSlot(
 		span.End()
 	}()
 
+	defer c.inst.trackDescriptors()
 	select {
 	case c.lock <- struct{}{}:
 	default:
@@ -117,11 +120,14 @@ func (c *headCompactor) compactInSlot(
 	defer func() { <-c.lock }()
 	c.running.Store(true)
 	defer c.running.Store(false)
+	if err := c.inst.appender.prepareCompaction(); err != nil {
+		return nil, err
+	}
 	defer c.tenant.ing.maintenance.gc.begin()()
 	defer c.watch(slot)()
 
 	m := c.tenant.ing.metrics
-	before := c.db.Blocks()
+	before, series := c.db.Blocks(), c.db.Head().NumSeries()
 	releaseBackfill := c.inst.appender.beginBackfillCompaction(upTo)
 	defer func() {
 		for _, b := range c.db.Blocks() {
@@ -133,8 +139,12 @@ func (c *headCompactor) compactInSlot(
 			m.headCompactions.WithLabelValues("failed").Inc()
 			return
 		}
+		if len(created) > 0 {
+			c.tenant.ing.log.Info("head compacted", "tenant", c.tenant.id, "blocks", created, "series_before", series,
+				"series", c.db.Head().NumSeries())
+		}
 		releaseBackfill()
-		c.inst.appender.releaseHistograms()
+		c.inst.appender.releaseMemory()
 		m.headCompactions.WithLabelValues("ok").Inc()
 		c.lastFlush.Store(c.tenant.ing.now().UnixMilli())
 	}()
@@ -177,6 +187,7 @@ func (c *headCompactor) compactOOO(ctx context.Context, slot *compactionSlot) er
 		return nil
 	}
 	defer c.oooPause.end() // The compaction may write no block.
+	defer c.oooBlock.Store(nil)
 	err := c.db.CompactOOOHead(ctx)
 	if err != nil {
 		c.inst.appender.oooPending.Store(true)
@@ -207,13 +218,38 @@ func rangeEnd(t int64) int64 {
 	return t - (t%width+width)%width + width - 1 // The remainder of a negative t is negative.
 }
 
-// due reports whether the head must be compacted now. That is the case if it spans more than
-// three hours, if it holds samples of an idle tenant, or if its histograms use too much memory.
-func (c *headCompactor) due(now time.Time) bool {
-	idle := c.inst.appender.idle(now) && c.inst.oldestInMemory() != everythingShipped
-	if _, early := c.reliefEnd(now); !early && !idle && !c.headFull() {
-		c.retryAt.Store(0) // A flush may have done the work of a failed compaction.
-		return false
+// notice wakes the housekeeping if a push may have made a compaction due.
+func (c *headCompactor) notice() {
+	if full := c.headFull() && c.wanted.CompareAndSwap(false, true); c.reachedNewCut() || full {
+		wake(c.tenant.ing.maintenance.compactionWake)
 	}
-	return now.UnixMilli() >= c.retryAt.Load()
+}
+
+// nextStep reports whether the head must be compacted now, and up to which timestamp. That is the case if it holds
+// samples of an idle tenant, if it spans more than three hours, if many of its series have ended, or if its
+// histograms use too much memory. more is true if another step may be due afterwards.
+func (c *headCompactor) nextStep(now time.Time) (upTo int64, due, more bool) {
+	// Read the start of the head first, because a concurrent flush may advance it to a range that is not due.
+	a, oldest := c.inst.appender, c.db.Head().MinTime()
+	mayStart := now.UnixMilli() >= c.retryAt.Load()
+	cut, early := c.planEarly(mayStart)
+
+	var end int64
+	switch {
+	case a.idle(now) && c.inst.oldestInMemory() != everythingShipped:
+		end = a.flushEnd(now)
+	case c.headFull():
+		end = a.maxTime.Load()
+	case early:
+		end = cut - 1
+	default:
+		if upTo, due = c.reliefEnd(now); !due {
+			c.retryAt.Store(0) // A flush may have done the work of a failed compaction.
+		}
+		return upTo, due && mayStart, false
+	}
+	if upTo = end; oldest <= end {
+		upTo = min(end, rangeEnd(oldest))
+	}
+	return upTo, mayStart, upTo < end || early
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/ingester/serieslimit"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 const (
@@ -37,10 +38,10 @@ const (
 
 // errHistogramsFull defers a histogram.
 var errHistogramsFull = errors.New("the tenant's recent native histograms use too much memory until the next " +
-	"head compaction; the operator can raise max_global_series_per_user")
+	"head compaction; the operator can raise max_global_series_per_user or add memory")
 
 // histogramBuffers tracks the memory of a head's histogram samples, which the size of the series omits. See
-// docs/decisions/0074-ingesters-defer-samples-that-do-not-fit.md. appender.mu guards all fields but relief.
+// docs/concepts/series-and-memory.md. appender.mu guards all fields but relief.
 type histogramBuffers struct {
 	budget int64 // 0 if there is no limit
 
@@ -135,11 +136,19 @@ func (c *headCompactor) reliefEnd(now time.Time) (end int64, due bool) {
 	}
 }
 
-// releaseHistograms records that a head compaction has succeeded.
-func (a *appender) releaseHistograms() {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	h := &a.histograms
-	h.compactingOOO, h.measuredAt = 0, time.Time{}
-	h.relief.Store(reliefNone)
+// recordDeferred counts the deferred samples of a push, and logs them at most once per minute.
+func (t *tenantDB) recordDeferred(r *ingesterapi.PushResult) {
+	samples, cause := 0, ""
+	for i := range r.Rejected {
+		if f := &r.Rejected[i]; f.Reason == ingesterapi.ReasonDeferred {
+			samples, cause = samples+len(f.Samples), f.Detail
+		}
+	}
+	if samples == 0 {
+		return
+	}
+	t.ing.metrics.deferred.Add(float64(samples))
+	t.deferredLog.Do(func() {
+		t.ing.log.Warn("samples deferred for lack of memory", "tenant", t.id, "samples", samples, "err", cause)
+	})
 }

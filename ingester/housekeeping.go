@@ -39,19 +39,22 @@ func (m *maintenance) housekeepingLoop(ctx context.Context) error {
 // the head compactions that are due. It does not wait for them. Each tenant has at most one goroutine.
 func (m *maintenance) startHousekeeping(ctx context.Context, compactions *sync.WaitGroup) {
 	m.recordSeriesCounts()
+	m.ing.descriptors.shed()
+	m.gc.update(0, 0)
 	for _, t := range m.ing.tenants.all() {
 		if ctx.Err() != nil {
 			return
 		}
 
 		t.metadata.Expire(m.ing.now(), m.ing.limits.MaxMetadata(t.id), m.storedMetadata.RefreshInterval(t.id))
-		m.openForRetention(ctx, t)
+		m.reopenIfDue(ctx, t)
 		inst := t.tryAcquire()
 		if inst == nil {
 			continue
 		}
 		m.ing.oldBlocks.recount(inst)
-		due := inst.compactor.due(m.ing.now())
+		inst.trackDescriptors()
+		_, due, _ := inst.compactor.nextStep(m.ing.now())
 		inst.release()
 
 		if !due {
@@ -95,40 +98,24 @@ func (m *maintenance) compactOneRange(ctx context.Context, t *tenantDB) (more bo
 	}
 	defer inst.release()
 
-	// Clear the flag first, because a push may fill the head again during the compaction. Read the
-	// start of the head first, because a concurrent flush may advance it to a range that is not due.
-	inst.compactor.wanted.Store(false)
-	now, oldest := m.ing.now(), inst.db.Head().MinTime()
-	if !inst.compactor.due(now) {
+	c, now := inst.compactor, m.ing.now()
+	c.wanted.Store(false) // A push may fill the head again during the compaction.
+	upTo, due, more := c.nextStep(now)
+	if !due {
 		return false
 	}
-	end := inst.appender.maxTime.Load()
-	if inst.appender.idle(now) {
-		end = inst.appender.flushEnd(now)
-	}
-	upTo := end
-	if oldest <= end {
-		upTo = min(end, rangeEnd(oldest))
-	}
-	if !inst.compactor.headFull() && !inst.appender.idle(now) {
-		var due bool
-		if end, due = inst.compactor.reliefEnd(now); !due {
-			return false
-		}
-		upTo = end
-		m.ing.log.Info("compacting the head early to free the memory of native histograms", "tenant", t.id)
-	}
+	defer c.early.pending.end()
 
-	if _, err := inst.compactor.compactInSlot(ctx, upTo, slot); err != nil {
-		inst.compactor.retryAt.Store(now.Add(compactionRetryDelay).UnixMilli())
+	if _, err := c.compactInSlot(ctx, upTo, slot); err != nil {
+		c.retryAt.Store(now.Add(compactionRetryDelay).UnixMilli())
 		if ctx.Err() == nil {
 			m.ing.log.Error("head compaction failed", "tenant", t.id, "err", err)
 		}
 		return false
 	}
-	inst.compactor.retryAt.Store(0)
+	c.retryAt.Store(0)
 	wake(m.shipWake)
-	return upTo < end
+	return more
 }
 
 // canClose reports whether an idle tenant's TSDB can be closed to free memory. All of its samples
@@ -156,14 +143,14 @@ func (m *maintenance) canClose(inst *tsdbInstance) bool {
 	if due <= now.UnixMilli() {
 		return false // The block will be deleted once the manifest has listed it for an hour.
 	}
-	inst.tenant.retentionAt.Store(due)
+	inst.tenant.reopenAt.Store(due)
 	return true
 }
 
-// openForRetention reopens a tenant's closed TSDB if its oldest local block is past retention. The
-// TSDB deletes that block when it next reloads its blocks. Later, the idle TSDB is closed again.
-func (m *maintenance) openForRetention(ctx context.Context, t *tenantDB) {
-	at := t.retentionAt.Load()
+// reopenIfDue opens a tenant's closed TSDB if it has samples to upload, or if its oldest local block is past
+// retention. The TSDB deletes that block when it next reloads its blocks. Later, the idle TSDB is closed again.
+func (m *maintenance) reopenIfDue(ctx context.Context, t *tenantDB) {
+	at := t.reopenAt.Load()
 	if at == 0 || m.ing.now().UnixMilli() < at {
 		return
 	}
@@ -172,6 +159,6 @@ func (m *maintenance) openForRetention(ctx context.Context, t *tenantDB) {
 	if err != nil {
 		return // The next housekeeping run retries.
 	}
-	t.retentionAt.Store(0)
+	t.reopenAt.Store(0)
 	inst.release()
 }

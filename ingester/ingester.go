@@ -40,6 +40,7 @@ import (
 	"github.com/duramendb/duramen/ingester/shipper"
 	"github.com/duramendb/duramen/ingester/wal"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/internal/service"
 )
@@ -70,10 +71,11 @@ type Ingester struct {
 	log     *slog.Logger
 	metrics *metrics
 
-	blockLimit        int           // local blocks that a tenant can reach by writing old samples
-	minSnapshotSeries uint64        // the constant of the same name, except in tests
-	baseSampleBytes   int64         // the constant of the same name, except in tests
-	maxReadOverlap    time.Duration // the constant of the same name, except in tests
+	blockLimit       int           // local blocks that a tenant can reach by writing old samples
+	minEarlySeries   int           // the constant of the same name, except in tests
+	minSnapshotBytes int64         // the constant of the same name, except in tests
+	baseSampleBytes  int64         // the constant of the same name, except in tests
+	maxReadOverlap   time.Duration // the constant of the same name, except in tests
 
 	tenants         *tenantSet
 	maintenance     *maintenance
@@ -81,7 +83,8 @@ type Ingester struct {
 	free            *freeSpaceGuard
 	firstUse        *firstUse
 	tenantDeletions *tenantDeletions
-	share           cachedShare
+	descriptors     descriptorBudget
+	memory          seriesMemory
 	oldBlocks       oldBlockPool
 	unavailableErr  atomic.Pointer[error] // returned for all requests; nil while the ingester is serving
 
@@ -113,19 +116,22 @@ func New(
 	i := &Ingester{
 		cfg: cfg, opts: opts,
 		catalog: catalog, limits: limits, now: now, log: log, metrics: newMetrics(reg),
-		blockLimit:        blockLimit(),
-		minSnapshotSeries: minSnapshotSeries,
-		baseSampleBytes:   baseSampleBytes,
-		maxReadOverlap:    maxReadOverlap,
-		free:              newFreeSpaceGuard(opts.Dir, cfg.MinFreeBytes, now),
-		firstUse:          &firstUse{dir: opts.Dir, startedAt: now().UnixMilli()},
-		tenantDeletions:   newTenantDeletions(bkt),
-		deletionWake:      make(chan struct{}, 1),
+		blockLimit:       blockLimit(),
+		minEarlySeries:   minEarlySeries,
+		minSnapshotBytes: minSnapshotBytes,
+		baseSampleBytes:  baseSampleBytes,
+		maxReadOverlap:   maxReadOverlap,
+		free:             newFreeSpaceGuard(opts.Dir, cfg.MinFreeBytes, now),
+		firstUse:         &firstUse{dir: opts.Dir, startedAt: now().UnixMilli()},
+		tenantDeletions:  newTenantDeletions(bkt),
+		deletionWake:     make(chan struct{}, 1),
 	}
 	if opts.VolumeSpace != nil {
 		i.free.space = opts.VolumeSpace
 	}
 
+	i.descriptors.now, i.descriptors.limit, i.descriptors.waitLog.Interval = now, fsutil.TSDBDescriptors(), time.Minute
+	i.memory.ing, i.memory.rejectionLog.Interval = i, time.Minute
 	i.setUnavailable(errStarting)
 	i.tenants, i.maintenance = newTenantSet(i), newMaintenance(i, bkt, reg)
 	i.wal = wal.NewSyncer(wal.SyncerOptions{
@@ -153,6 +159,8 @@ func (i *Ingester) Service() *service.Service {
 }
 
 func (i *Ingester) starting(ctx context.Context) error {
+	i.maintenance.gc.setStarting(true)
+	defer i.maintenance.gc.setStarting(false)
 	if err := i.tenants.start(ctx); err != nil {
 		return err
 	}
@@ -260,6 +268,9 @@ var (
 	// checkTruncation.
 	errTruncating = errors.New(
 		"cannot append a batch that spans more than one hour while the TSDB head is being truncated; retry later")
+	// errNoWindowYet means that the first out-of-order sample or exemplar of a small TSDB must wait until a head
+	// compaction has finished. See requireOutOfOrder.
+	errNoWindowYet = errors.New("cannot enable out-of-order ingestion during a head compaction; retry later")
 	// errFutureSamples means that far-future samples in the head blocked current samples. The
 	// tenant is reopened with an empty head, and the client should retry.
 	errFutureSamples = errors.New(

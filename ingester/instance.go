@@ -92,16 +92,19 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 		tenant: t, blocks: t.blocks, queriers: &tsdbquery.Opener{}, blocksAtOpen: recorded.Blocks, logID: walID,
 		storesST: t.needsStartTimestamps(),
 		appender: &appender{
-			tenant: t, limitsEpoch: limits.Epoch(t.id), limiter: serieslimit.New(t.id, limits, ing.now),
+			tenant: t, limitsEpoch: limits.Epoch(t.id), window: limits.OutOfOrderTimeWindow(t.id),
+			limiter: serieslimit.New(t.id, limits, &ing.memory),
 		},
 	}
-	gate := &seriesGate{SeriesLifecycleCallback: inst.appender.limiter}
-	options := ing.cfg.tsdbOptions(limits.OutOfOrderTimeWindow(t.id), limits.MaxExemplars(t.id), t.blocks.Deletable,
-		gate, inst.storesST)
+	options := ing.cfg.tsdbOptions(inst.appender.window, limits.MaxExemplars(t.id), t.blocks.Deletable,
+		inst.appender.limiter, inst.storesST)
 	options.BlockChunkQuerierFunc = inst.queriers.OpenBlock
 	inst.compactor = newHeadCompactor(t, options)
-	if maxSeries, _ := limits.ConfiguredSeriesLimits(t.id); maxSeries > 0 && maxSeries <= smallTenantSeries {
+	if ing.descriptors.tenants() > largeTenants && recorded.logBytes() < largeLogBytes {
 		options.StripeSize = smallStripeSize
+	}
+	if bytes := recorded.logBytes(); bytes >= largeLogBytes {
+		ing.log.Info("replaying the WAL", "tenant", t.id, "bytes", bytes)
 	}
 	opened, err := recovery.Open(ctx, recovery.Options{
 		Dir: t.dir, Log: ing.log.With("tenant", t.id), SyncFailed: unsynced, TSDB: options,
@@ -121,7 +124,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 
 	inst.db, inst.tsdbEpoch, inst.report = opened.DB, opened.Epoch, opened.Report
 	inst.closing, inst.beginClose = context.WithCancel(context.Background())
-	inst.uploader, gate.push = newUploader(inst), &inst.appender.push
+	inst.uploader = newUploader(inst)
 	err = errors.Join(inst.compactor.open(inst), inst.appender.open(ctx, inst, opened))
 	if err == nil {
 		err = errors.Join(inst.uploader.reportLoss(), inst.recordOpen())
@@ -135,7 +138,9 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 
 	t.trackStartTimestamps(inst.storesST && limits.StartTimestamps(t.id))
 	ing.oldBlocks.recount(inst)
+	ing.descriptors.recount(&t.descriptors, inst.appender.hasFullChunks())
 	ing.metrics.openTenants.Inc()
+	ing.maintenance.gc.update(0, 1)
 	if inst.report.HasCorruption() {
 		ing.metrics.corruptTenants.Inc()
 	}
@@ -150,6 +155,7 @@ func (inst *tsdbInstance) close() error {
 	inst.tenant.ing.oldBlocks.set(inst, oldBlocks{})
 	inst.appender.close()
 	inst.tenant.ing.metrics.openTenants.Dec()
+	inst.tenant.ing.maintenance.gc.update(0, -1)
 	if inst.report.HasCorruption() {
 		inst.tenant.ing.metrics.corruptTenants.Dec()
 	}
@@ -165,7 +171,7 @@ func (inst *tsdbInstance) closeClean() error {
 	if err == nil && inst.appender.broken == nil && !inst.tenant.unsynced.Load() {
 		err = recovery.MarkClean(inst.tenant.dir)
 		if recordErr == nil {
-			record.Snapshot = inst.writeSnapshot()
+			record.Snapshot = inst.writeSnapshot(record.logBytes())
 			recordErr = fsutil.WriteJSON(inst.tenant.inventory.path, record)
 		}
 	}

@@ -93,6 +93,14 @@ func (r *inventoryRecord) sameContent(other *inventoryRecord) bool {
 		r.OldestInMemory == other.OldestInMemory && r.Floor == other.Floor
 }
 
+// logBytes returns the size of the recorded log segments.
+func (r *inventoryRecord) logBytes() (n int64) {
+	for _, size := range r.Segments {
+		n += size
+	}
+	return n
+}
+
 func (p logPosition) before(other logPosition) bool {
 	return p.Segment < other.Segment || p.Segment == other.Segment && p.Bytes < other.Bytes
 }

@@ -142,7 +142,7 @@ func newCollector(ing *Ingester) *collector {
 	}
 	return &collector{
 		ing:    ing,
-		series: desc("memory_series", "Number of active series of all tenants."),
+		series: desc("memory_series", "Number of series in the memory of the ingester, active or not."),
 		head: desc("max_head_range_seconds",
 			"Longest time range in seconds that the TSDB head of any tenant covers."),
 		blocks: desc("local_blocks",
@@ -177,8 +177,8 @@ func (c *collector) Describe(ch chan<- *prometheus.Desc) {
 	}
 }
 
-// Collect implements prometheus.Collector. It skips closed tenants, whose data is completely in the
-// bucket. It omits the volume metrics if the file system returns an error.
+// Collect implements prometheus.Collector. It skips closed tenants. It omits
+// the volume metrics if the file system returns an error.
 func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	send := func(d *prometheus.Desc, v float64) { ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v) }
 

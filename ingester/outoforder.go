@@ -11,11 +11,8 @@ import (
 
 	"github.com/prometheus/prometheus/model/histogram"
 	"github.com/prometheus/prometheus/model/labels"
-	"github.com/prometheus/prometheus/model/value"
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/tsdb"
-	"github.com/prometheus/prometheus/tsdb/chunkenc"
-	"github.com/prometheus/prometheus/tsdb/chunks"
 
 	"github.com/duramendb/duramen/ingester/serieslimit"
 	"github.com/duramendb/duramen/internal/errkind"
@@ -128,11 +125,11 @@ func (p *pusher) resolveOOORefs(retry []oooSample) ([]oooSample, error) {
 	}
 	slices.SortFunc(out, func(a, b oooSample) int {
 		byEntry := 0
-		// Series that are not in the head are distinguished by their position in the batch.
+		// Series that are not in the head come last, and are distinguished by their position in the batch.
 		if a.ref == 0 && b.ref == 0 {
 			byEntry = cmp.Compare(a.series, b.series)
 		}
-		return cmp.Or(cmp.Compare(a.ref, b.ref), byEntry, cmp.Compare(a.t, b.t), a.position-b.position)
+		return cmp.Or(cmp.Compare(a.ref-1, b.ref-1), byEntry, cmp.Compare(a.t, b.t), a.position-b.position)
 	})
 	return out, nil
 }
@@ -227,6 +224,17 @@ func (p *pusher) appendOOO(pending []oooSample) (retry []oooSample, err error) {
 		return nil, errOOOPaused
 	}
 
+	if slices.ContainsFunc(pending, func(s oooSample) bool { return p.appender.inWindow(s.t) }) {
+		if err := p.appender.requireOutOfOrder(); err != nil {
+			return nil, err
+		}
+	}
+	if len(p.b.Histograms) > 0 {
+		if err := p.appender.measureHistograms(); err != nil {
+			return nil, err
+		}
+	}
+
 	p.openAppender()
 	for i := 1; len(pending) > 0; i++ {
 		if i%maxOOOCommit == 0 {
@@ -280,19 +288,40 @@ func (p *pusher) appendOOO(pending []oooSample) (retry []oooSample, err error) {
 	return retry, p.commit()
 }
 
+// inWindow reports whether t is in the out-of-order window. The caller must hold a.mu.
+func (a *appender) inWindow(t int64) bool {
+	newest := a.db.Head().MaxTime()
+	return t >= newest || t >= newest-a.window.Milliseconds() // The maximum of an empty head would underflow.
+}
+
 // appendOOOSample appends one out-of-order sample, unless it exceeds a limit.
 func (p *pusher) appendOOOSample(s oooSample) (storage.SeriesRef, error) {
-	a := p.appender
+	a, series := p.appender, &p.b.Series[s.series]
+	t, st, v, h, fh := p.sampleFields(s.sampleIndex)
+	// Append would leave an empty series, and the limits would hide this reason.
+	if t < p.inOrderFrom && !a.inWindow(t) {
+		return 0, storage.ErrTooOldSample
+	}
+	ref, stale := s.ref, sample{v: v, h: h, fh: fh}.isStale()
+	if ref == 0 {
+		ref = p.refOf(series) // An earlier sample may have created the series.
+	}
+	if err := a.limiter.Admit(ref, series.Labels, t, stale); err != nil {
+		return 0, err
+	}
+
 	limited := s.histogram && a.histograms.budget > 0
 	if limited {
 		if err := a.admitHistograms(); err != nil {
 			return 0, err
 		}
 	}
-	t, st, v, h, fh := p.sampleFields(s.sampleIndex)
-	ref, err := p.appendLimited(s.ref, p.b.Series[s.series].Labels, st, t, v, h, fh, storage.AOptions{})
-	if limited && ref != 0 {
-		a.histograms.ooo.Add(ref, &p.b.Histograms[s.index])
+	ref, err := p.appendLimited(ref, series.Labels, st, t, v, h, fh, storage.AOptions{})
+	if ref != 0 {
+		a.limiter.Observe(ref, t, stale)
+		if limited {
+			a.histograms.ooo.Add(ref, &p.b.Histograms[s.index])
+		}
 	}
 	return ref, err
 }
@@ -306,9 +335,13 @@ const (
 // message for the client. The reason is empty if the error is not specific to the sample.
 func (p *pusher) rejectionReason(t int64, err error) (ingesterapi.Reason, string) {
 	if exceeded, ok := errors.AsType[*serieslimit.Error](err); ok {
+		p.appender.newestRejected.Store(max(t, p.appender.newestRejected.Load()))
+		if exceeded.ShortOfMemory {
+			p.memoryErr = err
+		}
 		return exceeded.Reason, exceeded.Error()
 	}
-	if errors.Is(err, errMemoryPressure) || errors.Is(err, errHistogramsFull) {
+	if errors.Is(err, errHistogramsFull) {
 		return ingesterapi.ReasonDeferred, err.Error()
 	}
 
@@ -332,265 +365,4 @@ func (p *pusher) rejectionReason(t int64, err error) (ingesterapi.Reason, string
 		return ingesterapi.ReasonInvalidHistogram, err.Error()
 	}
 	return "", ""
-}
-
-// lookupResult is the result of comparing a sample with the stored samples of its series.
-type lookupResult uint8
-
-const (
-	foundNone lookupResult = iota
-	foundEqual
-	foundDifferent
-	foundNewer // only if sampleLookup.orNewer is set
-)
-
-// sample is a float, histogram or float histogram sample. At most one of h and fh is set.
-type sample struct {
-	t  int64
-	st int64 // start timestamp of an incoming sample, or 0
-	v  float64
-	h  *histogram.Histogram
-	fh *histogram.FloatHistogram
-}
-
-// sampleLookup checks whether individual samples are already stored in a TSDB, so that the samples
-// of a retried write are recognized as duplicates. It sees only committed samples. The caller must
-// therefore commit first, and must hold appender.mu until it has acted on the results.
-type sampleLookup struct {
-	// tracked reads all samples if direct is false. It also protects direct reads from head truncation,
-	// because any later truncation waits until this querier is closed.
-	tracked storage.Querier
-	direct  bool // true if the head and the blocks may be read directly, because no head compaction was running
-	orNewer bool // true if newer samples of the series also count as a match
-	// index and chunks read a series in the head directly by its reference, which takes 2 µs per
-	// sample instead of 30 µs through a querier. A retried request causes about 2,000 lookups.
-	index  tsdb.IndexReader
-	chunks tsdb.ChunkReader
-	blocks []blockLookup
-
-	metas   []chunks.Meta
-	builder labels.ScratchBuilder
-	it      chunkenc.Iterator
-}
-
-// openLookup returns a reader for looking up individual stored samples with timestamps in [lo, hi].
-// The caller must close the reader promptly, because it blocks head compaction.
-func (a *appender) openLookup(lo, hi int64) (*sampleLookup, error) {
-	q, err := a.db.Querier(lo, hi)
-	if err != nil {
-		return nil, err
-	}
-	k := &sampleLookup{
-		tracked: q,
-		direct:  !a.inst.compactor.running.Load(),
-		index:   tsdb.NewHeadAndOOOIndexReader(a.db.Head(), lo, lo, hi, 0),
-		chunks:  tsdb.NewHeadAndOOOChunkReader(a.db.Head(), lo, hi, nil, nil, 0),
-	}
-	deletions := a.tenant.deletions.State()
-	for _, b := range a.db.Blocks() {
-		if b.OverlapsClosedInterval(lo, hi) {
-			k.blocks = append(k.blocks, blockLookup{block: b, hidden: deletions.HiddenIn(b.Meta().ULID)})
-		}
-	}
-	return k, nil
-}
-
-func (k *sampleLookup) close() {
-	for i := range k.blocks {
-		k.blocks[i].close()
-	}
-	_ = k.tracked.Close()
-}
-
-// find compares sample s with the one that the TSDB has stored for the same series and timestamp. It ignores
-// deleted samples, so that a correction can replace them.
-//
-// It looks up the series by ref. If ref is 0 or no longer in the head, it falls back to the labels
-// in lset. If the fallback is needed but lset is empty, it returns errSeriesCollected.
-func (k *sampleLookup) find(ref storage.SeriesRef, lset labels.Labels, s sample) (lookupResult, error) {
-	inHead := false
-	if ref != 0 {
-		err := k.index.Series(ref, &k.builder, &k.metas)
-		if inHead = err == nil; !inHead && !errors.Is(err, storage.ErrNotFound) {
-			return foundNone, err
-		}
-	}
-	if !inHead && lset.IsEmpty() {
-		return foundNone, errkind.Wrap(errkind.Unavailable, errSeriesCollected)
-	}
-
-	if inHead && k.direct {
-		for _, m := range k.metas {
-			if !k.mayMatch(m.MinTime, m.MaxTime, s) {
-				continue
-			}
-			if found, err := k.findInChunk(m, s); found != foundNone || err != nil {
-				return found, err
-			}
-		}
-	}
-	if k.direct && len(k.blocks) == 0 {
-		return foundNone, nil
-	}
-	if inHead {
-		lset = k.builder.Labels()
-	}
-	if k.direct {
-		found, err := k.findInBlocks(lset, s)
-		return found, errkind.Transient(err) // A block may be about to be deleted.
-	}
-
-	// A querier would merge the deleted samples with the others.
-	for i := range k.blocks {
-		for _, deleted := range k.blocks[i].hidden.Intervals(lset) {
-			if k.mayMatch(deleted.Mint, deleted.Maxt, s) {
-				return foundNone, errTruncating
-			}
-		}
-	}
-	return k.findByLabels(lset, s)
-}
-
-// mayMatch reports whether a sample in [mint, maxt] could be the result for s.
-func (k *sampleLookup) mayMatch(mint, maxt int64, s sample) bool {
-	return (mint <= s.t || k.orNewer) && s.t <= maxt
-}
-
-// findInBlocks is find for the local blocks.
-func (k *sampleLookup) findInBlocks(lset labels.Labels, s sample) (lookupResult, error) {
-	for i := range k.blocks {
-		b := &k.blocks[i]
-		if !k.mayMatch(b.block.MinTime(), b.block.MaxTime()-1, s) {
-			continue
-		}
-		metas, err := b.chunksOf(lset)
-		if err != nil {
-			return foundNone, err
-		}
-		for _, m := range metas {
-			if !k.mayMatch(m.MinTime, m.MaxTime, s) {
-				continue
-			}
-			chunk, _, err := b.chunks.ChunkOrIterable(m)
-			if err != nil {
-				return foundNone, err
-			}
-			k.it = chunk.Iterator(k.it)
-			visible := &tsdb.DeletedIterator{Iter: k.it, Intervals: b.hidden.Intervals(lset)}
-			if found, err := k.compareAt(visible, s); found != foundNone || err != nil {
-				return found, err
-			}
-		}
-	}
-	return foundNone, nil
-}
-
-// findInChunk looks in one head chunk for a sample with the same timestamp as s. The result tells
-// whether there is one, and whether it equals s.
-func (k *sampleLookup) findInChunk(m chunks.Meta, s sample) (lookupResult, error) {
-	chunk, iterable, err := k.chunks.ChunkOrIterable(m)
-	if errors.Is(err, storage.ErrNotFound) {
-		return foundNone, nil // The chunk is outside of the lookup's time range.
-	}
-	if err != nil {
-		return foundNone, err
-	}
-	if chunk != nil {
-		k.it = chunk.Iterator(k.it)
-	} else {
-		k.it = iterable.Iterator(k.it)
-	}
-	return k.compareAt(k.it, s)
-}
-
-// findByLabels is find for the time of a head compaction. It uses a regular TSDB querier, which is slow,
-// but covers the samples that are moving from the head to a block.
-func (k *sampleLookup) findByLabels(lset labels.Labels, s sample) (lookupResult, error) {
-	matchers := make([]*labels.Matcher, 0, lset.Len())
-	lset.Range(func(l labels.Label) {
-		matchers = append(matchers, &labels.Matcher{Type: labels.MatchEqual, Name: l.Name, Value: l.Value})
-	})
-	hints := &storage.SelectHints{Start: s.t, End: s.t}
-	if k.orNewer {
-		hints.End = math.MaxInt64
-	}
-
-	set := k.tracked.Select(context.Background(), false, hints, matchers...)
-	for set.Next() {
-		series := set.At()
-		if !labels.Equal(series.Labels(), lset) {
-			continue // The series has additional labels.
-		}
-		k.it = series.Iterator(k.it)
-		if found, err := k.compareAt(k.it, s); found != foundNone || err != nil {
-			return found, err
-		}
-	}
-	return foundNone, set.Err()
-}
-
-// compareAt advances the iterator to s.t, and compares the sample there with s.
-func (k *sampleLookup) compareAt(it chunkenc.Iterator, s sample) (lookupResult, error) {
-	kind := it.Seek(s.t)
-	if kind == chunkenc.ValNone {
-		return foundNone, it.Err()
-	}
-	if k.orNewer && s.isStale() {
-		return foundEqual, nil // Another rule continues the series.
-	}
-	if k.orNewer && it.AtT() != s.t {
-		return foundNewer, nil
-	}
-	if it.AtT() != s.t {
-		return foundNone, nil
-	}
-	// A retry has the same start timestamp. Two deltas with equal values must not count as one.
-	otherStart := s.st != 0 && it.AtST() != 0 && it.AtST() != s.st && !s.isStale()
-	if !otherStart && equalSamples(sampleOf(it, kind), s) {
-		return foundEqual, nil
-	}
-	return foundDifferent, nil
-}
-
-// sampleOf returns the current sample of an iterator. kind is the result of its last Next or Seek.
-func sampleOf(it chunkenc.Iterator, kind chunkenc.ValueType) (s sample) {
-	switch kind {
-	case chunkenc.ValHistogram:
-		s.t, s.h = it.AtHistogram(nil)
-	case chunkenc.ValFloatHistogram:
-		s.t, s.fh = it.AtFloatHistogram(nil)
-	default:
-		s.t, s.v = it.At()
-	}
-	return s
-}
-
-// equalSamples reports whether two samples have the same type and a bitwise equal value. Stale
-// markers of all types are equal, because Prometheus converts a marker to the type of its series.
-// Empty histogram buckets are ignored, because Prometheus adds them when the layout of a chunk
-// grows.
-func equalSamples(a, b sample) bool {
-	if a.isStale() || b.isStale() {
-		return a.isStale() && b.isStale()
-	}
-	switch {
-	case a.h != nil && b.h != nil:
-		return a.h.Equals(b.h) || a.h.Copy().Compact(0).Equals(b.h.Copy().Compact(0))
-	case a.fh != nil && b.fh != nil:
-		return a.fh.Equals(b.fh) || a.fh.Copy().Compact(0).Equals(b.fh.Copy().Compact(0))
-	default:
-		return a.h == nil && a.fh == nil && b.h == nil && b.fh == nil && math.Float64bits(a.v) == math.Float64bits(b.v)
-	}
-}
-
-// isStale reports whether s is a stale marker.
-func (s sample) isStale() bool {
-	switch {
-	case s.h != nil:
-		return value.IsStaleNaN(s.h.Sum)
-	case s.fh != nil:
-		return value.IsStaleNaN(s.fh.Sum)
-	default:
-		return value.IsStaleNaN(s.v)
-	}
 }

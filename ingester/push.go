@@ -122,6 +122,7 @@ func (i *Ingester) pushTo(ctx context.Context, t *tenantDB, b *ingesterapi.Batch
 	if err := inst.appender.learnDeletionsBefore(ctx, b); err != nil {
 		return err
 	}
+	inst.compactor.paceBacklog(ctx)
 	err = inst.appender.append(ctx, b, r)
 	if blockedByCompaction(err) {
 		err = inst.appender.appendAgain(ctx, b, r, err)
@@ -135,9 +136,8 @@ func (i *Ingester) pushTo(ctx context.Context, t *tenantDB, b *ingesterapi.Batch
 		return err
 	}
 
-	if inst.compactor.headFull() && inst.compactor.wanted.CompareAndSwap(false, true) {
-		wake(i.maintenance.compactionWake)
-	}
+	inst.compactor.notice()
+	inst.trackDescriptors()
 	return nil
 }
 

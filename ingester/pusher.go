@@ -9,7 +9,6 @@ import (
 
 	"github.com/prometheus/prometheus/model/histogram"
 	"github.com/prometheus/prometheus/model/labels"
-	"github.com/prometheus/prometheus/model/value"
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/tsdb"
 
@@ -50,9 +49,8 @@ type pusher struct {
 	// was opened.
 	appendedBefore, wblFailuresBefore int64
 	futureLimit                       int64 // later timestamps are too far in the future
-
-	pressureChecked bool  // true if pressureErr is set for this push
-	pressureErr     error // see seriesGate
+	memoryErr                         error // set if a series was rejected for lack of memory
+	inOrderFrom                       int64 // the open appender rejects earlier timestamps as in-order samples
 }
 
 // rejectionKey groups the rejected samples in the response to a write. Samples are reported
@@ -66,8 +64,9 @@ type rejectionKey struct {
 func (p *pusher) begin(ctx context.Context, b *ingesterapi.Batch, r *ingesterapi.PushResult) {
 	p.ctx = ctx
 	p.b, p.r = b, r
-	p.pressureChecked, p.histograms.deferred = false, nil
-	p.futureLimit = p.appender.tenant.ing.now().Add(maxClockSkew).UnixMilli()
+	now := p.appender.tenant.ing.now()
+	p.appender.limiter.Begin(now)
+	p.histograms.deferred, p.futureLimit = nil, now.Add(maxClockSkew).UnixMilli()
 	p.seen.reserve(len(b.Series))
 	r.TSDBEpoch = p.appender.inst.tsdbEpoch
 	r.Refs = slices.Grow(r.Refs[:0], len(b.Series))[:len(b.Series)]
@@ -87,7 +86,10 @@ func (p *pusher) end() {
 		p.tx = nil
 	}
 
-	p.ctx, p.b, p.r, p.outcomes = nil, nil, nil, nil
+	if t := p.appender.tenant; p.memoryErr != nil {
+		t.ing.memory.logRejection(t.id, p.memoryErr)
+	}
+	p.ctx, p.b, p.r, p.outcomes, p.memoryErr = nil, nil, nil, nil, nil
 	if p.queued, p.ooo = p.queued[:0], p.ooo[:0]; cap(p.queued)+cap(p.ooo) > maxPooledSamples {
 		p.queued, p.ooo, p.histograms.samples = nil, nil, nil
 	}
@@ -121,6 +123,10 @@ func (p *pusher) run() error {
 // The commit method compares against them to detect samples that Prometheus dropped silently.
 func (p *pusher) openAppender() {
 	p.tx = p.appender.db.AppenderV2(context.Background())
+	p.inOrderFrom = math.MinInt64
+	if from, ok := p.appender.db.Head().AppendableMinValidTime(); ok {
+		p.inOrderFrom = from
+	}
 	p.seen.clear()
 	p.histograms.samples = p.histograms.samples[:0]
 	p.lowest, p.highest = math.MaxInt64, math.MinInt64
@@ -197,9 +203,18 @@ func (p *pusher) appendSeries(i, floats, histograms int) error {
 // the TSDB's reference for the series. An error can mean either that only this sample was rejected,
 // or that the whole push has failed.
 func (p *pusher) appendSample(ref storage.SeriesRef, lset labels.Labels, at sampleIndex) (storage.SeriesRef, error) {
-	t, st, v, _, _ := p.sampleFields(at)
+	t, st, v, h, fh := p.sampleFields(at)
 	if err := p.checkFuture(t); err != nil {
 		return 0, err
+	}
+	if t < p.inOrderFrom && ref == 0 {
+		return 0, storage.ErrOutOfBounds // Append would leave an empty series, even if the sample is too old.
+	}
+	stale := sample{v: v, h: h, fh: fh}.isStale()
+	if t >= p.inOrderFrom {
+		if err := p.appender.limiter.Admit(ref, lset, t, stale); err != nil {
+			return 0, err
+		}
 	}
 
 	if at.histogram && p.histograms.needsCommit(ref != 0 && p.seen.find(ref).epoch == p.seen.epoch) {
@@ -236,10 +251,11 @@ func (p *pusher) appendSample(ref storage.SeriesRef, lset labels.Labels, at samp
 		return 0, err
 	}
 
+	p.appender.limiter.Observe(newRef, t, stale)
 	if newRef != ref || known == nil {
 		known = p.seen.find(newRef)
 	}
-	*known = seenEntry{ref: newRef, t: t, epoch: p.seen.epoch, stale: !at.histogram && value.IsStaleNaN(v)}
+	*known = seenEntry{ref: newRef, t: t, epoch: p.seen.epoch, stale: stale && !at.histogram}
 	p.queued = append(p.queued, at)
 	p.lowest, p.highest = min(p.lowest, t), max(p.highest, t)
 	return newRef, nil

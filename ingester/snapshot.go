@@ -7,9 +7,9 @@ import (
 	"github.com/duramendb/duramen/ingester/recovery"
 )
 
-// minSnapshotSeries is the size from which a head is saved at shutdown. A snapshot needs several
-// syncs, which would delay the shutdown of an ingester with thousands of tiny tenants.
-const minSnapshotSeries = 100
+// minSnapshotBytes is the size of the logs from which a head is saved at shutdown. Smaller logs are replayed faster
+// than a snapshot is written, verified and loaded.
+const minSnapshotBytes = 512 << 10
 
 // snapshotBytesPerSeries is a generous estimate for the labels and the newest chunk of a series.
 const snapshotBytesPerSeries = 1 << 10
@@ -22,12 +22,12 @@ const (
 
 // writeSnapshot saves the head of a cleanly closed TSDB if the ingester is shutting down. It returns
 // the value for inventoryRecord.Snapshot. A failure is only logged, because the WAL has all samples.
-func (inst *tsdbInstance) writeSnapshot() (digest string) {
+func (inst *tsdbInstance) writeSnapshot(logBytes int64) (digest string) {
 	t := inst.tenant
 	// An idle close can overlap the shutdown, and discards the files that a snapshot needs.
 	shuttingDown := t.ing.tenants.ctx.Err() != nil && t.currentState() != tenantClosing
 	// With out-of-order samples, the next open drops the head chunk files that a snapshot needs.
-	useful := inst.db.Head().NumSeries() >= t.ing.minSnapshotSeries && !inst.appender.oooPending.Load()
+	useful := inst.db.Head().NumSeries() > 0 && logBytes >= t.ing.minSnapshotBytes && !inst.appender.oooPending.Load()
 
 	var err error
 	if shuttingDown && useful {

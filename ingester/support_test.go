@@ -162,13 +162,14 @@ type fixture struct {
 	clockCheck wallclock.Check // Options.ClockCheck for the next start
 	// replicated is Options.Replicated for the next start. lossReports counts the calls of
 	// Options.ReportLoss since the last start.
-	replicated  bool
-	lossReports atomic.Int64
-	pressure    atomic.Int64 // result of Options.Pressure
-	accounts    *memaccount.Accounts
-	counter     InventoryCounter // Options.InventoryCounter for the next start
-	log         slog.Handler
-	stop        func()
+	replicated   bool
+	lossReports  atomic.Int64
+	pressure     atomic.Int64        // result of Options.Pressure
+	seriesBudget memory.SeriesBudget // Options.SeriesBudget for the next start
+	accounts     *memaccount.Accounts
+	counter      InventoryCounter // Options.InventoryCounter for the next start
+	log          slog.Handler
+	stop         func()
 }
 
 // testStart is the initial time of the test clock. It lies on a block boundary.
@@ -217,6 +218,7 @@ func (f *fixture) start() {
 	opts := testOptions(f.dir)
 	opts.ClockCheck = f.clockCheck
 	opts.Pressure = func() memory.Pressure { return memory.Pressure(f.pressure.Load()) }
+	opts.SeriesBudget = f.seriesBudget
 	opts.Accounts, opts.InventoryCounter = f.accounts, f.counter
 	f.lossReports.Store(0)
 	replicated := f.replicated
@@ -229,7 +231,7 @@ func (f *fixture) start() {
 		slog.New(f.log), prometheus.NewRegistry())
 	require.NoError(f.t, err)
 	i.maintenance.shipper.Upload = fakeUpload
-	i.minSnapshotSeries = 1
+	i.minSnapshotBytes = 0
 	f.Ingester = i
 	s := i.Service()
 	require.NoError(f.t, s.Start(context.Background()))

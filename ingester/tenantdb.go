@@ -14,7 +14,6 @@ import (
 	"github.com/duramendb/duramen/ingester/metadata"
 	"github.com/duramendb/duramen/ingester/shipper"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/perminute"
 	"github.com/duramendb/duramen/internal/tracing"
@@ -53,9 +52,12 @@ type tenantDB struct {
 	rate     perminute.Counter // samples from remote-write clients
 	ruleRate perminute.Counter // samples from rule evaluations
 	rejected rejectedSeries
-	// retentionAt is the time at which the closed tenant is opened to delete expired blocks, in
+	// reopenAt is the time at which the closed tenant is opened to upload samples or to delete expired blocks, in
 	// milliseconds, or 0 for never.
-	retentionAt atomic.Int64
+	reopenAt    atomic.Int64
+	descriptors descriptorClaim
+	// lastAppendAtPark keeps appender.lastAppend from park to the next open, and is otherwise 0.
+	lastAppendAtPark atomic.Int64
 	// shipRequests counts the rounds of shipLoop that have not finished for this tenant.
 	shipRequests atomic.Int64
 	// compactionRequests counts the rounds of housekeeping whose head compaction has not finished.
@@ -194,6 +196,9 @@ func (t *tenantDB) endTransition(s tenantState, inst *tsdbInstance, err error) {
 	defer t.mu.Unlock()
 	t.state, t.instance, t.openErr = s, inst, err
 	t.sealing.Store(false)
+	if s == tenantClosed {
+		t.ing.descriptors.release(&t.descriptors)
+	}
 	if err != nil {
 		t.retryAt = t.ing.now().Add(openRetryDelay)
 	}
@@ -207,12 +212,17 @@ func (t *tenantDB) endTransition(s tenantState, inst *tsdbInstance, err error) {
 // open opens the tenant's TSDB. It runs in the background, and changes the tenant's state from
 // tenantOpening to tenantOpen, or to tenantClosed on failure.
 func (t *tenantDB) open(ctx context.Context) {
-	// An open TSDB holds its file descriptors for hours, so it must not use up the last ones.
-	var inst *tsdbInstance
-	err := fsutil.RequireDescriptors()
-	if err == nil {
-		inst, err = t.openTSDB(ctx)
+	if err := t.ing.descriptors.claim(&t.descriptors); err != nil {
+		t.ing.descriptors.waitLog.Do(func() {
+			t.ing.log.Warn("tenant must wait for its TSDB", "tenant", t.id, "err", err)
+		})
+		if !isIdle(t.dir) {
+			t.reopenAt.Store(t.ing.now().Add(guestTurn).UnixMilli())
+		}
+		t.endTransition(tenantClosed, nil, err)
+		return
 	}
+	inst, err := t.openTSDB(ctx)
 	if err != nil {
 		t.ing.log.Error("opening the TSDB of a tenant failed", "tenant", t.id, "err", err)
 		t.endTransition(tenantClosed, nil, err)

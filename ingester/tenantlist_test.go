@@ -140,23 +140,18 @@ func TestScaleMemoryOfSmallTenants(t *testing.T) {
 		tenants = 100
 	}
 	f := newFixture(t)
-	f.pushAs("first")
+	for i := range largeTenants {
+		f.pushAs("first" + strconv.Itoa(i))
+	}
 	heap := func() int {
-		var stats runtime.MemStats
-		runtime.GC()
 		runtime.GC() // Empty the pools.
-		runtime.ReadMemStats(&stats)
-		return int(stats.HeapAlloc)
+		return heapAfterGC()
 	}
-	perTenant := func(limit int) int {
-		f.Ingester.limits.(*testLimits).change(func(l *testLimits) { l.series = limit })
-		before := heap()
-		for i := range tenants {
-			f.pushAs(strconv.Itoa(limit + i))
-		}
-		return (heap() - before) / tenants / 1000
+	before := heap()
+	for i := range tenants {
+		f.pushAs(strconv.Itoa(i))
 	}
-	small, regular := perTenant(smallTenantSeries), perTenant(0)
-	t.Logf("heap per open tenant: %d kB with a limit of %d series, %d kB without", small, smallTenantSeries, regular)
-	require.Less(t, small, regular-100)
+	perTenant := (heap() - before) / tenants / 1000
+	t.Logf("heap per open tenant: %d kB", perTenant)
+	require.Less(t, perTenant, 300)
 }

@@ -115,6 +115,7 @@ func (s *tenantSet) count() int {
 func (s *tenantSet) addLocked(id string) *tenantDB {
 	t := &tenantDB{id: id, dir: filepath.Join(s.ing.opts.Dir, id), ing: s.ing}
 	t.blockLimitLog.Interval, t.deferredLog.Interval = time.Minute, time.Minute
+	t.descriptors.tenant = t
 	t.metadata = metadata.NewFamilies(s.ing.opts.Accounts, id)
 	t.inventory.path = filepath.Join(s.ing.opts.InventoryDir, id+inventorySuffix)
 	t.shippedUpTo.Store(everythingShipped)
@@ -187,7 +188,7 @@ func (s *tenantSet) start(ctx context.Context) error {
 		t := s.addLocked(id)
 		s.mu.Unlock()
 		if isIdle(t.dir) && t.matchesInventory() {
-			t.retentionAt.Store(s.ing.now().Add(firstRetentionCheck).UnixMilli())
+			t.reopenAt.Store(s.ing.now().Add(firstRetentionCheck).UnixMilli())
 			continue
 		}
 		t.shippedUpTo.Store(0)

@@ -3,11 +3,23 @@ package ingester
 import (
 	"fmt"
 	"math"
+	"time"
 
 	"github.com/duramendb/duramen/ingester/serieslimit"
 )
 
 // This file has the steps of a head compaction that must not overlap an append.
+
+// prepareCompaction gives a large TSDB its out-of-order window, because a push could not do that until the end of a
+// long compaction. The caller must hold headCompactor.lock.
+func (a *appender) prepareCompaction() error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.outOfOrder || a.broken != nil || a.db.Head().NumSeries() < minEarlySeries {
+		return nil
+	}
+	return a.configure(a.window, true)
+}
 
 // beginRange closes the oldest block range of the head, up to upTo, for in-order samples. ok is false if the range
 // has nothing to compact.
@@ -87,4 +99,21 @@ func (a *appender) takeOOOPending() bool {
 		a.inst.compactor.oooPause.begin()
 	}
 	return pending
+}
+
+// releaseMemory records that a head compaction has succeeded.
+func (a *appender) releaseMemory() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	h := &a.histograms
+	h.compactingOOO, h.measuredAt = 0, time.Time{}
+	h.relief.Store(reliefNone)
+	a.limiter.ForgetDeleted()
+}
+
+// seriesEndedBefore returns the number of series that a compaction of the samples before t would free.
+func (a *appender) seriesEndedBefore(t int64) int {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.limiter.EndedBefore(t, a.tenant.ing.now())
 }

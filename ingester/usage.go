@@ -9,7 +9,6 @@ import (
 
 	"github.com/duramendb/duramen/ingester/activeseries"
 	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/ring/locallimits"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -21,11 +20,10 @@ const maxUsageValues = 1000
 // ring has moved to other ingesters.
 type TenantUsage struct {
 	Tenant string `json:"tenant"`
-	// Series is the number of series in memory, which the series limit applies to. SeriesBefore is the
-	// number at the time that Usage returns.
+	// Series is the number of series in memory. SeriesBefore is the number at the time that Usage returns.
 	Series       uint64 `json:"series"`
 	SeriesBefore uint64 `json:"series_before"`
-	// IdleSeries is the part of Series that had no sample in the last activeseries.Window.
+	// IdleSeries is the part of Series that is not active. See package activeseries.
 	IdleSeries uint64 `json:"idle_series,omitempty"`
 	// ByValue holds the active series for the largest values of the requested label.
 	ByValue []ingesterapi.Count `json:"by_value,omitempty"`
@@ -73,17 +71,14 @@ func (i *Ingester) Usage(
 	return since, all, nil
 }
 
-// countSeries sets the owner of req, and counts the tenant's series. A closed tenant has none.
+// countSeries counts the tenant's series. A closed tenant has none.
 func (t *tenantDB) countSeries(ctx context.Context, req activeseries.Request) (activeseries.Counts, error) {
 	inst := t.tryAcquire()
 	if inst == nil {
 		return activeseries.Counts{}, nil
 	}
 	defer inst.release()
-	if cluster, ok := t.ing.limits.(locallimits.Ingester); ok {
-		req.Owner = cluster.Owner(t.id)
-	}
-	counts, err := inst.appender.active.Count(ctx, inst.db.Head(), req)
+	counts, err := inst.appender.countSeries(ctx, req)
 	if err != nil {
 		return counts, fmt.Errorf("count the series of tenant %s: %w", t.id, err)
 	}

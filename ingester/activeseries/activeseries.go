@@ -1,122 +1,381 @@
-// Package activeseries counts the series of one TSDB head that have received a sample in the last 20 minutes.
+// Package activeseries tracks which series of one TSDB head are active. The series limits and the usage
+// reports both count these series.
 //
-// A series stays in the head for hours after the ring has moved it to another ingester. All counts
-// therefore include only the series that the ring places on this ingester.
+// A series is active from its first sample until a stale marker, or until Window has passed without a sample.
+// That time can pass on the clock, or in the timestamps of a backlog that arrives faster than real time.
 package activeseries
 
 import (
+	"context"
+	"errors"
+	"iter"
+	"maps"
 	"math"
 	"math/bits"
-	"sync"
+	"strings"
 	"time"
 
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/prometheus/common/model"
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/storage"
+	"github.com/prometheus/prometheus/tsdb"
+	"github.com/prometheus/prometheus/tsdb/index"
+
 	"github.com/duramendb/duramen/ring/locallimits"
 )
 
-// Window is how long a series stays active after its last sample has arrived.
+// Window is how long a series stays active after its last sample.
 const Window = 20 * time.Minute
 
 const (
 	// pageSize is the number of consecutive series references in a page, and the width of its bit sets.
 	pageSize = 64
-	// tickSeconds is the resolution of a stamp. Stamps wrap after 7 days, long after an idle series has
-	// left the head.
-	tickSeconds = 10
+	// tickLength is the resolution of all times.
+	tickLength  = 10 * time.Second
+	windowTicks = tick(Window / tickLength)
 )
 
-// stamp is the time of a series' last sample, or 0 if it is unknown.
-type stamp uint16
+// tick is a time in units of tickLength since the Unix epoch. It covers 300 years in each direction.
+type tick int32
 
-func stampOf(t time.Time) stamp { return stamp(uint64(t.Unix())/tickSeconds%math.MaxUint16 + 1) }
+func tickOf(ms int64) tick {
+	return tick(min(max(ms/tickLength.Milliseconds(), math.MinInt32/2), math.MaxInt32/2))
+}
 
-// activeAt also accepts a slightly later stamp, because writes continue during a count.
-func (s stamp) activeAt(now stamp) bool {
-	const window = int16(Window / time.Second / tickSeconds)
-	age := int16(now - s)
-	return s != 0 && -window <= age && age <= window
+// Totals counts the active series of a head or of one metric.
+type Totals struct {
+	Active int
+	// Owned is the part of Active that the ring places on this ingester. It is exact only after Tracker.Place.
+	Owned int
+}
+
+type metric struct {
+	Totals
+
+	name   string
+	inHead int
+}
+
+// entry describes one series.
+type entry struct {
+	metric *metric
+	// last is the newest timestamp of the series, and arrived is the time of its last write.
+	last, arrived tick
 }
 
 // page describes the series whose references have the same quotient by pageSize.
 type page struct {
-	stamps [pageSize]stamp // guarded by Tracker.mu
-	// These sets are guarded by Tracker.counting. A series is in "placed" once its ownership is known.
-	inHead, placed, owned, active uint64
-}
-
-type cacheEntry struct {
 	number uint64
-	page   *page
+	// These sets are subsets of inHead. stale holds the series that end in a stale marker. The entries of replayed
+	// series have no times yet. A series is in placed once its ownership is known.
+	inHead, active, stale, replayed, placed, owned uint64
+	entries                                        [pageSize]entry
 }
 
-// Tracker holds the time of each series' last sample. The zero value is ready to use. It is safe for
-// concurrent use.
+// Tracker holds the state of each series of a head. It is not safe for concurrent use.
 type Tracker struct {
-	counting  sync.Mutex // is locked before mu
-	placement locallimits.PlacementID
-	counts    Counts
-	countedAt time.Time
+	Totals
 
-	mu    sync.Mutex
-	pages map[uint64]*page
-	// cache is a direct-mapped cache of pages, which saves a map lookup per series. Its length is a power of two.
-	cache []cacheEntry
+	head    headReader
+	now     tick
+	metrics map[string]*metric
+	pages   map[uint64]*page
+	// cache is a direct-mapped cache of pages, which saves a map lookup per sample. Its length is a power of two.
+	cache []*page
+
+	// expiredAt and expiredFor are the clock and the timestamp of the last call of Expire that did work.
+	expiredAt, expiredFor tick
+	owner                 locallimits.Owner
+	unplaced              map[uint64]*page // has each page with a series that is not placed
 }
 
-// Observe records the series of which a push has stored a sample. It is on the hot path.
-func (t *Tracker) Observe(b *ingesterapi.Batch, r *ingesterapi.PushResult, now time.Time) {
-	refs, at := r.Refs, stampOf(now)
-	if len(r.Rejected) > 0 || len(b.Exemplars) > 0 {
-		refs = storedRefs(b, r)
+// New returns a Tracker for the series that a head has replayed. The head must not change during the call.
+func New(ctx context.Context, head *tsdb.Head) (_ *Tracker, err error) {
+	t := &Tracker{
+		metrics: map[string]*metric{}, pages: map[uint64]*page{}, cache: make([]*page, 1), unplaced: map[uint64]*page{},
 	}
+	if t.head, err = newHeadReader(head); err != nil {
+		return nil, err
+	}
+	names, err := t.head.index.LabelValues(ctx, model.MetricNameLabel, nil)
+	for _, name := range names {
+		err = errors.Join(err, t.addReplayed(ctx, name, model.MetricNameLabel, name))
+	}
+	if uint64(t.Active) < head.NumSeries() {
+		label, value := index.AllPostingsKey()
+		err = errors.Join(err, t.addReplayed(ctx, "", label, value))
+	}
+	return t, err
+}
 
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	cache := t.cache
-	for _, ref := range refs {
-		if ref == 0 {
+func (t *Tracker) addReplayed(ctx context.Context, name, label, value string) error {
+	postings, err := t.head.index.Postings(ctx, label, value)
+	if err != nil {
+		return err
+	}
+	var m *metric
+	for postings.Next() {
+		if p, _ := t.find(postings.At()); p != nil {
 			continue
 		}
-		number := ref / pageSize
-		i := number & uint64(len(cache)-1)
-		if i < uint64(len(cache)) && cache[i].number == number && cache[i].page != nil {
-			cache[i].page.stamps[ref%pageSize] = at
-			continue
+		if m == nil {
+			m = t.metricNamed(name)
 		}
-		t.pageLocked(number).stamps[ref%pageSize] = at
-		cache = t.cache
+		p, i := t.add(postings.At(), m)
+		p.replayed |= 1 << i
+		t.setActive(p, i, true)
+	}
+	return postings.Err()
+}
+
+// SetTime sets the clock for the following calls.
+func (t *Tracker) SetTime(now time.Time) { t.now = tickOf(now.UnixMilli()) }
+
+// Observe records that a series has received a sample. It is on the hot path.
+func (t *Tracker) Observe(ref storage.SeriesRef, timestamp int64, stale bool) {
+	p, i := t.find(ref)
+	at := tickOf(timestamp)
+	if p == nil {
+		lset, ok := t.head.labels(ref)
+		if !ok {
+			return
+		}
+		p, i = t.add(ref, t.metricNamed(lset.Get(model.MetricNameLabel)))
+		p.entries[i].last = at
+	}
+
+	e, bit := &p.entries[i], uint64(1)<<i
+	if p.replayed&bit != 0 {
+		p.replayed &^= bit
+		e.last = at
+	}
+	e.arrived = t.now
+	if at >= e.last {
+		e.last = at
+		if p.stale &^= bit; stale {
+			p.stale |= bit
+		}
+	}
+	if active := p.stale&bit == 0; active != (p.active&bit != 0) {
+		t.setActive(p, i, active)
 	}
 }
 
-// storedRefs returns the references of the series that have more samples than rejections.
-func storedRefs(b *ingesterapi.Batch, r *ingesterapi.PushResult) []uint64 {
-	refs := make([]uint64, len(r.Refs)) // holds the numbers of rejected samples at first
-	for _, f := range r.Rejected {
-		refs[f.Series] += uint64(f.Floats + f.Histograms)
+// Effect is the effect of a sample on the number of active series.
+type Effect int
+
+const (
+	// Unchanged means that the sample adds no active series.
+	Unchanged Effect = iota
+	// Continues means that the series is inactive, although its samples have no gap. Its sender is behind.
+	Continues
+	// Restarts means that the series has ended before the sample.
+	Restarts
+)
+
+// EffectOf returns the effect of a sample that is not a stale marker on a series of the head, and its metric.
+func (t *Tracker) EffectOf(ref storage.SeriesRef, timestamp int64) (_ Effect, metricName string) {
+	p, i := t.find(ref)
+	if p == nil || p.active>>i&1 != 0 {
+		return Unchanged, ""
 	}
-	for i, rejected := range refs {
-		floats, histograms, _ := b.Start(i)
-		refs[i] = 0
-		if b.Series[i].FloatsEnd-floats+b.Series[i].HistogramsEnd-histograms > int(rejected) {
-			refs[i] = r.Refs[i]
-		}
+	e, at, stale := &p.entries[i], tickOf(timestamp), p.stale>>i&1 != 0
+	switch {
+	case stale && at < e.last:
+		return Unchanged, ""
+	case !stale && at-e.last < windowTicks:
+		return Continues, e.metric.name
+	default:
+		return Restarts, e.metric.name
 	}
-	return refs
 }
 
-// pageLocked returns a page, and creates it if necessary. The caller must hold t.mu.
-func (t *Tracker) pageLocked(number uint64) *page {
+// Remove forgets a series that has left the head.
+func (t *Tracker) Remove(ref storage.SeriesRef) {
+	p, i := t.find(ref)
+	if p == nil {
+		return
+	}
+	if p.active>>i&1 != 0 {
+		t.setActive(p, i, false)
+	}
+	m := p.entries[i].metric
+	if m.inHead--; m.inHead == 0 {
+		delete(t.metrics, m.name)
+	}
+	p.entries[i] = entry{}
+	for _, set := range [...]*uint64{&p.inHead, &p.stale, &p.replayed, &p.placed, &p.owned} {
+		*set &^= 1 << i
+	}
+	if p.inHead == 0 {
+		delete(t.pages, p.number)
+		delete(t.unplaced, p.number)
+		t.cache[p.number&uint64(len(t.cache)-1)] = nil
+	}
+}
+
+// Expire deactivates the series that have had no sample for Window, either on the clock or before the given
+// timestamp. It visits all series, unless neither time has advanced since the last call.
+func (t *Tracker) Expire(timestamp int64) {
+	at := min(tickOf(timestamp), t.now)
+	if t.now == t.expiredAt && at <= t.expiredFor {
+		return
+	}
+	t.expiredAt, t.expiredFor = t.now, at
+	for _, p := range t.pages {
+		t.expire(p, at)
+	}
+}
+
+func (t *Tracker) expire(p *page, at tick) {
+	t.resolve(p)
+	for i := range members(p.active) {
+		// Use the absolute difference, because the clock may have been set back.
+		if e := &p.entries[i]; max(t.now-e.arrived, e.arrived-t.now, at-e.last) >= windowTicks {
+			t.setActive(p, i, false)
+		}
+	}
+}
+
+// resolve reads the times of the replayed series of a page. That is slow, so it is done only on demand, when most
+// of them have received a new sample. The arrival time is unknown, so the last timestamp replaces it.
+func (t *Tracker) resolve(p *page) {
+	for i := range members(p.replayed) {
+		last, stale := t.head.lastSample(storage.SeriesRef(p.number*pageSize + i))
+		e := &p.entries[i]
+		e.last = tickOf(last)
+		e.arrived = min(e.last, t.now)
+		if stale {
+			p.stale |= 1 << i
+			t.setActive(p, i, false)
+		}
+	}
+	p.replayed = 0
+}
+
+// WrittenSince returns the number of series that have a sample at or after a timestamp.
+func (t *Tracker) WrittenSince(timestamp int64) (n int) {
+	since := tickOf(timestamp)
+	for _, p := range t.pages {
+		t.resolve(p)
+		for i := range members(p.inHead) {
+			if p.entries[i].last >= since {
+				n++
+			}
+		}
+	}
+	return n
+}
+
+// OfMetric returns the totals of one metric.
+func (t *Tracker) OfMetric(name string) Totals {
+	if m := t.metrics[name]; m != nil {
+		return m.Totals
+	}
+	return Totals{}
+}
+
+// Metrics iterates over the names of the metrics in the head.
+func (t *Tracker) Metrics() iter.Seq[string] { return maps.Keys(t.metrics) }
+
+// Place makes Totals.Owned exact for an owner. It hashes the labels of a series only once per placement.
+func (t *Tracker) Place(owner locallimits.Owner) {
+	t.setOwner(owner)
+	for _, p := range t.unplaced {
+		t.place(p)
+	}
+}
+
+func (t *Tracker) setOwner(owner locallimits.Owner) {
+	if owner.Same(t.owner) {
+		return
+	}
+	t.owner, t.Owned, t.unplaced = owner, 0, maps.Clone(t.pages)
+	for _, m := range t.metrics {
+		m.Owned = 0
+	}
+	for _, p := range t.pages {
+		p.placed, p.owned = 0, 0
+	}
+}
+
+func (t *Tracker) place(p *page) {
+	for i := range members(p.inHead &^ p.placed) {
+		if t.owner.Owns != nil {
+			lset, ok := t.head.labels(storage.SeriesRef(p.number*pageSize + i))
+			if !ok || !t.owner.Owns(labels.StableHash(lset)) {
+				continue
+			}
+		}
+		p.owned |= 1 << i
+		active := int(p.active >> i & 1)
+		t.Owned += active
+		p.entries[i].metric.Owned += active
+	}
+	p.placed = p.inHead
+	if delete(t.unplaced, p.number); len(t.unplaced) == 0 {
+		t.unplaced = map[uint64]*page{} // Iterating over a map that was once large is slow.
+	}
+}
+
+// setActive changes the state of a series, which must have the opposite state.
+func (t *Tracker) setActive(p *page, i uint64, active bool) {
+	delta := -1
+	if active {
+		delta = 1
+	}
+	p.active ^= 1 << i
+	for _, totals := range [...]*Totals{&t.Totals, &p.entries[i].metric.Totals} {
+		totals.Active += delta
+		totals.Owned += delta * int(p.owned>>i&1)
+	}
+}
+
+// find returns the page and position of a series. The page is nil if the series is unknown.
+func (t *Tracker) find(ref storage.SeriesRef) (_ *page, i uint64) {
+	number, i := uint64(ref)/pageSize, uint64(ref)%pageSize
+	slot := &t.cache[number&uint64(len(t.cache)-1)]
+	if *slot == nil || (*slot).number != number {
+		*slot = t.pages[number]
+	}
+	if p := *slot; p != nil && p.inHead>>i&1 != 0 {
+		return p, i
+	}
+	return nil, i
+}
+
+func (t *Tracker) add(ref storage.SeriesRef, m *metric) (_ *page, i uint64) {
+	number, i := uint64(ref)/pageSize, uint64(ref)%pageSize
 	p := t.pages[number]
 	if p == nil {
-		if t.pages == nil {
-			t.pages = map[uint64]*page{}
+		p = &page{number: number}
+		if t.pages[number] = p; len(t.cache) < len(t.pages) {
+			t.cache = make([]*page, 1<<bits.Len(uint(len(t.pages))))
 		}
-		p = &page{}
-		t.pages[number] = p
 	}
-	if len(t.cache) < len(t.pages) {
-		t.cache = make([]cacheEntry, 1<<bits.Len(uint(len(t.pages))))
+	if p.placed == p.inHead {
+		t.unplaced[number] = p
 	}
-	t.cache[number&uint64(len(t.cache)-1)] = cacheEntry{number, p}
-	return p
+	p.inHead |= 1 << i
+	p.entries[i].metric = m
+	m.inHead++
+	return p, i
+}
+
+func (t *Tracker) metricNamed(name string) *metric {
+	m := t.metrics[name]
+	if m == nil {
+		m = &metric{name: strings.Clone(name)} // The name is a part of the labels of a series.
+		t.metrics[m.name] = m
+	}
+	return m
+}
+
+// members returns the positions of the set bits.
+func members(set uint64) iter.Seq[uint64] {
+	return func(yield func(uint64) bool) {
+		for set != 0 && yield(uint64(bits.TrailingZeros64(set))) {
+			set &= set - 1
+		}
+	}
 }

@@ -1,98 +1,137 @@
 package activeseries
 
 import (
+	"math"
 	"math/rand/v2"
 	"strconv"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/model/value"
+	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/tsdb"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/ring/locallimits"
-	"github.com/duramendb/duramen/test/cputime"
 )
 
-// TestCountsMatchModel writes random series, with rejections, restarts and changes of the placement.
-func TestCountsMatchModel(t *testing.T) {
+func newHead(t testing.TB) *tsdb.Head {
 	opts := tsdb.DefaultHeadOptions()
-	opts.ChunkDirRoot = t.TempDir()
+	opts.ChunkDirRoot, opts.StripeSize = t.TempDir(), 64
 	head, err := tsdb.NewHead(nil, nil, nil, nil, opts, nil)
 	require.NoError(t, err)
 	require.NoError(t, head.Init(0))
-	defer head.Close()
+	t.Cleanup(func() { require.NoError(t, head.Close()) })
+	return head
+}
 
-	random, now := rand.New(rand.NewPCG(1, 2)), time.Unix(1_900_000_000, 0)
-	tracker, written, refs := &Tracker{}, map[int]time.Time{}, map[int]uint64{}
-	series := func(i int) labels.Labels {
-		return labels.FromStrings("i", strconv.Itoa(i), "team", strconv.Itoa(i%2))
+func newTracker(t testing.TB, head *tsdb.Head) *Tracker {
+	tracker, err := New(t.Context(), head)
+	require.NoError(t, err)
+	return tracker
+}
+
+func series(i int) labels.Labels {
+	return labels.FromStrings("__name__", "m"+strconv.Itoa(i%2), "i", strconv.Itoa(i))
+}
+
+// write appends one sample to series i, and passes it to the tracker.
+func write(t testing.TB, tracker *Tracker, i int, at time.Time, stale bool) storage.SeriesRef {
+	app, v := tracker.head.head.Appender(t.Context()), 0.0
+	if stale {
+		v = math.Float64frombits(value.StaleNaN)
 	}
+	ref, err := app.Append(0, series(i), at.UnixMilli(), v)
+	require.NoError(t, err)
+	require.NoError(t, app.Commit())
+	tracker.Observe(ref, at.UnixMilli(), stale)
+	return ref
+}
+
+// TestCountsMatchModel writes random series, with stale markers, restarts and changes of the placement.
+func TestCountsMatchModel(t *testing.T) {
+	head := newHead(t)
+	random, now := rand.New(rand.NewPCG(1, 2)), time.Unix(1_900_000_000, 0)
+	tracker, written, ended := newTracker(t, head), map[int]time.Time{}, map[int]bool{}
+	refs := map[int]storage.SeriesRef{}
 	for round := range 60 {
 		now = now.Add(3 * time.Minute)
-		var b ingesterapi.Batch
-		var r ingesterapi.PushResult
-		app := head.Appender(t.Context())
+		tracker.SetTime(now)
 		for n, i := range random.Perm(1000)[:50] {
-			b.Add(0, series(i), []ingesterapi.Float{{T: now.UnixMilli()}}, nil, nil)
-			if round%2 == 0 && n%3 == 0 {
-				r.Rejected = append(r.Rejected, ingesterapi.Rejection{Series: n, Floats: 1})
-			} else {
-				ref, err := app.Append(0, series(i), now.UnixMilli(), 0)
-				require.NoError(t, err)
-				refs[i], written[i] = uint64(ref), now
-			}
-			r.Refs = append(r.Refs, refs[i])
+			written[i], ended[i] = now, n%3 == 0
+			refs[i] = write(t, tracker, i, now, ended[i])
 		}
-		require.NoError(t, app.Commit())
-		tracker.Observe(&b, &r, now)
 		if round%17 == 16 {
-			tracker = &Tracker{}
+			tracker = newTracker(t, head)
 		}
 
 		size := round/5%3 + 1
 		owner := locallimits.Owner{ID: locallimits.PlacementID{ShardSize: size}}
 		owner.Owns = func(hash uint64) bool { return hash%uint64(size) == 0 }
-		want := Counts{ByValue: []ingesterapi.Count{{Name: "0"}, {Name: "1"}}}
+		want, all := Counts{ByValue: []ingesterapi.Count{{Name: "m0"}, {Name: "m1"}}}, 0
 		for i, at := range written {
-			if owner.Owns(labels.StableHash(series(i))) {
+			active, owned := now.Sub(at) < Window && !ended[i], owner.Owns(labels.StableHash(series(i)))
+			if active {
+				all++
+			}
+			if owned {
 				want.InMemory++
-				if now.Sub(at) <= Window {
-					want.Active++
-					want.ByValue[i%2].Value++
-				}
+			}
+			if owned && active {
+				want.Active++
+				want.ByValue[i%2].Value++
 			}
 		}
-		got, err := tracker.Count(t.Context(), head, Request{owner, now, "team"})
+		got, err := tracker.Count(t.Context(), &sync.Mutex{}, Request{owner, now, "__name__"})
 		require.NoError(t, err)
 		require.ElementsMatch(t, want.ByValue, got.ByValue, round)
 		got.ByValue = want.ByValue
 		require.Equal(t, want, got, round)
+		require.Equal(t, Totals{all, int(want.Active)}, tracker.Totals, round)
+		require.EqualValues(t, want.ByValue[1].Value, tracker.OfMetric("m1").Owned, round)
 	}
 
-	app := head.Appender(t.Context())
-	_, err = app.Append(0, series(-1), now.Add(time.Hour).UnixMilli(), 0)
-	require.NoError(t, err)
-	require.NoError(t, app.Commit())
-	require.NoError(t, head.Truncate(now.UnixMilli()+1))
-	_, err = tracker.Count(t.Context(), head, Request{})
-	require.NoError(t, err)
-	require.Len(t, tracker.pages, 1)
+	for _, ref := range refs {
+		tracker.Remove(ref)
+	}
+	require.Zero(t, tracker.Totals)
+	require.Empty(t, tracker.pages)
+	require.Empty(t, tracker.metrics)
+}
+
+func TestBacklogExpiresSeriesByTimestamp(t *testing.T) {
+	tracker, now := newTracker(t, newHead(t)), time.Unix(1_900_000_000, 0)
+	tracker.SetTime(now)
+	at := func(minutes int) time.Time { return now.Add(time.Duration(minutes-120) * time.Minute) }
+	silent, stale := write(t, tracker, 0, at(0), false), write(t, tracker, 1, at(1), true)
+	effect := func(ref storage.SeriesRef, minutes int) Effect {
+		effect, _ := tracker.EffectOf(ref, at(minutes).UnixMilli())
+		return effect
+	}
+
+	tracker.Expire(at(19).UnixMilli())
+	require.Equal(t, 1, tracker.Active)
+	require.Equal(t, Unchanged, effect(silent, 30))
+	tracker.Expire(at(20).UnixMilli())
+	require.Zero(t, tracker.Active)
+
+	require.Equal(t, Continues, effect(silent, 19))
+	require.Equal(t, Restarts, effect(silent, 20))
+	require.Equal(t, Unchanged, effect(stale, 0), "the sample is before the stale marker")
+	require.Equal(t, Restarts, effect(stale, 2))
 }
 
 // BenchmarkObserve writes 1 million series through 10 shards of a client.
 func BenchmarkObserve(b *testing.B) {
-	const perRequest = 2000
-	results := make([]ingesterapi.PushResult, 500)
-	for ref := range len(results) * perRequest {
-		r := &results[ref/(10*perRequest)*10+ref%10]
-		r.Refs = append(r.Refs, uint64(ref+1))
+	const total, shards = 1_000_000, 10
+	tracker := newTracker(b, newHead(b))
+	for ref := range storage.SeriesRef(total) {
+		tracker.add(ref, tracker.metricNamed("m"))
 	}
-	var tracker Tracker
-	begin := cputime.Used()
 	for i := 0; b.Loop(); i++ {
-		tracker.Observe(&ingesterapi.Batch{}, &results[i%len(results)], time.Now())
+		tracker.Observe(storage.SeriesRef(i*shards%total+i*shards/total%shards), int64(i), false)
 	}
-	b.ReportMetric(float64(cputime.Used()-begin)/float64(b.N*perRequest), "cpu-ns/sample")
 }

@@ -54,6 +54,10 @@ type Result struct {
 	Registry *prometheus.Registry
 	// MaxExemplars is the capacity of the exemplar storage of DB. It is at most 1 if the WAL has no exemplars.
 	MaxExemplars int64
+	// OutOfOrder is false if DB was opened without its out-of-order window, because the logs have no sample or
+	// exemplar that needs it. That saves the memory and the files of the out-of-order WAL. DB.ApplyConfig
+	// sets the window later.
+	OutOfOrder bool
 	// SnapshotErr is the reason why the snapshot in Options.Snapshot was not used, or nil.
 	SnapshotErr error
 	Report      Report
@@ -148,6 +152,9 @@ func (r *Result) replay(ctx context.Context, o Options, logs *wal.Result) error 
 	if !logs.HasExemplars { // Most tenants have none.
 		options.MaxExemplars = min(options.MaxExemplars, 1)
 	}
+	if r.OutOfOrder = logs.HasExemplars || logs.HasOutOfOrder; !r.OutOfOrder {
+		options.OutOfOrderTimeWindow = 0
+	}
 	r.MaxExemplars = options.MaxExemplars
 
 	// Prometheus skips the out-of-order WAL after it has repaired the WAL itself. In that case, the
@@ -159,7 +166,7 @@ func (r *Result) replay(ctx context.Context, o Options, logs *wal.Result) error 
 		r.Registry = prometheus.NewRegistry()
 		options.EnableMemorySnapshotOnShutdown = o.Snapshot != "" && r.SnapshotErr == nil
 		var err error
-		if r.DB, err = tsdb.Open(o.Dir, o.Log, r.Registry, &options, nil); err != nil {
+		if r.DB, err = tsdb.Open(o.Dir, slog.New(infoAsDebug{o.Log.Handler()}), r.Registry, &options, nil); err != nil {
 			return err
 		}
 		if options.EnableMemorySnapshotOnShutdown {

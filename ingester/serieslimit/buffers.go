@@ -28,11 +28,10 @@ const (
 // SampleBudget returns the memory in bytes that the tenant's buffered histogram samples may use in
 // addition to its series. It is 0 if there is no limit.
 func (l *Limiter) SampleBudget() int64 {
-	limit := l.limits.MaxSeries(l.tenantID)
-	if limit <= 0 || limit > math.MaxInt/(4*bytesPerSeries) {
-		return 0
+	if l.perTenant <= 0 || l.perTenant > math.MaxInt/(4*bytesPerSeries) {
+		return l.memory.SampleBudget()
 	}
-	return bytesPerSeries * max(int64(limit), int64(l.head.NumSeries()))
+	return bytesPerSeries * max(int64(l.perTenant), int64(l.head.NumSeries()))
 }
 
 // OpenChunkBytes estimates the size of the open histogram chunks. No commit may run during the call.

@@ -1,17 +1,14 @@
-// Package serieslimit enforces the limits on the active series of one tenant in one ingester. A
-// Limiter is the series callback of the tenant's TSDB. It counts the series of each metric, and
-// rejects new series that would exceed the limit of the tenant or of their metric. The tenant's limit
-// also bounds the total size of the series.
+// Package serieslimit decides which series of one tenant an ingester accepts. A Limiter enforces the limits on the
+// active series of the tenant and of each metric, and the tenant's share of the ingester's memory. The tenant's
+// limit also bounds the total size of the series.
 package serieslimit
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"slices"
-	"strings"
+	"math"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/common/model"
@@ -20,20 +17,17 @@ import (
 	"github.com/prometheus/prometheus/tsdb"
 	"github.com/prometheus/prometheus/tsdb/chunks"
 
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/ingester/activeseries"
 	"github.com/duramendb/duramen/ring/locallimits"
-	"github.com/duramendb/duramen/tenant"
 )
 
 const (
-	// largestMetrics is the number of metrics that a rejection by the tenant's limit lists.
-	largestMetrics = 3
-	// largestMaxAge is how long that list is reused. Building it scans all metric names, and a
-	// tenant at its limit may send thousands of new series per second.
-	largestMaxAge = 10 * time.Second
-	// maxNameRunes shortens metric names in messages, because Prometheus logs only the first 512
-	// bytes of a response.
-	maxNameRunes = 64
+	// lateFactor multiplies the limits for a series whose sender is behind. Such a series looks inactive, so new
+	// series can take its place. It must still not lose its samples.
+	lateFactor = 2
+	// A head holds at most inHeadFactor times the limit plus inHeadBase series, active or not. That is enough for a
+	// tenant at its limit whose series live five minutes, because ended series leave the head within an hour.
+	inHeadFactor, inHeadBase = 10, 10_000
 )
 
 // Limits provides the series limits of each tenant. 0 means no limit. Limits may change at run time.
@@ -46,229 +40,258 @@ type Limits interface {
 	ConfiguredSeriesLimits(tenantID string) (perTenant, perMetric int)
 }
 
-// Error reports that a new series would exceed a limit. Its text is meant for the client.
-type Error struct {
-	Reason ingesterapi.Reason
-	text   string
+// Memory is the ingester's memory for the series of all tenants.
+type Memory interface {
+	// Share returns the value of Limiter.Bytes up to which a tenant may grow now.
+	Share(tenantID string) int64
+	// Allocated is called with the approximate bytes of each new series.
+	Allocated(bytes int64)
+	// SampleBudget returns the result of Limiter.SampleBudget for a tenant without a series limit.
+	SampleBudget() int64
 }
 
-func (e *Error) Error() string { return e.text }
-
-// Limiter implements tsdb.SeriesLifecycleCallback. It is safe for concurrent use, except that
-// only one goroutine at a time may create series after Start.
-//
-// It allows all series until Start is called, so that a lower limit never drops accepted samples
-// during WAL replay.
+// Limiter holds the series of one open TSDB, whose tsdb.SeriesLifecycleCallback it must be. Only PostDeletion and
+// Bytes are safe for concurrent use. The lock of the TSDB's appends must guard all other calls.
 type Limiter struct {
 	tenantID string
 	limits   Limits
-	now      func() time.Time
+	memory   Memory
 
-	mu sync.Mutex
-	// byMetric holds the number of series of each metric, and is nil before Start. Its values are
-	// pointers, because assigning to a map entry would replace the key with a part of a label set.
-	byMetric map[string]*int
-	series   int
-	size     headSize
+	// These are set by Start. Before that, the WAL replay creates series, which no limit may drop.
+	head   *tsdb.Head
+	active *activeseries.Tracker
+	series int // in the head, active or not
+	size   headSize
+	bytes  atomic.Int64
 
-	head *tsdb.Head // set by Start
-	// owned counts the series in ownership, for the metrics that have reached their share of a limit.
-	// Only PreCreation replaces ownership, so it may read that field without mu.
-	owned     map[string]*ownedCount
-	ownership *locallimits.Ownership
+	// deleted holds the series that have left the head, until ForgetDeleted. A head compaction would be slow if it
+	// waited for the lock of the appends after each stripe of series.
+	deletedMu  sync.Mutex
+	deleted    []map[chunks.HeadSeriesRef]labels.Labels
+	hasDeleted atomic.Bool
 
-	largest   string // result of describeLargest
-	largestAt time.Time
-	// lastError is reused while its cause stays the same, so that a rejection does not allocate.
-	lastError *Error
-	lastCause cause
-}
+	// These are set by Begin. share and owner are updated only if they are needed.
+	now                  time.Time
+	perTenant, perMetric int
+	share                int64
+	owner                locallimits.Owner
+	ownerIsCurrent       bool
 
-// cause holds the values that the text of an Error depends on.
-type cause struct {
-	reason                    ingesterapi.Reason
-	metric, largest           string
-	series, limit, configured int
-	bytes                     int // size of the series, or 0 if their number is the cause
+	rejections rejections
 }
 
 // New returns a Limiter for one open of a tenant's TSDB.
-func New(tenantID string, limits Limits, now func() time.Time) *Limiter {
-	return &Limiter{tenantID: tenantID, limits: limits, now: now}
+func New(tenantID string, limits Limits, memory Memory) *Limiter {
+	return &Limiter{tenantID: tenantID, limits: limits, memory: memory}
 }
 
-// Start counts the series that the head has replayed, and begins to enforce the limits. It must be
-// called before the first append. Counting during the replay would be wrong, because the WAL is
-// replayed twice after a repair.
+// Start counts the series that the head has replayed. It must be called before the first append. Counting during
+// the replay would be wrong, because the WAL is replayed twice after a repair.
 func (l *Limiter) Start(ctx context.Context, head *tsdb.Head) (err error) {
-	index, err := head.Index()
-	if err != nil {
+	if l.active, err = activeseries.New(ctx, head); err != nil {
 		return fmt.Errorf("count series per metric: %w", err)
 	}
-	defer func() { err = errors.Join(err, index.Close()) }()
-	names, err := index.LabelValues(ctx, model.MetricNameLabel, nil)
-	if err != nil {
-		return fmt.Errorf("count series per metric: %w", err)
-	}
-
-	byMetric := make(map[string]*int, len(names))
-	for _, name := range names {
-		postings, err := index.Postings(ctx, model.MetricNameLabel, name)
-		n := 0
-		for err == nil && postings.Next() {
-			n++
-		}
-		if err != nil || postings.Err() != nil {
-			return fmt.Errorf("count series of metric %s: %w", name, cmp.Or(err, postings.Err()))
-		}
-		byMetric[strings.Clone(name)] = &n
-	}
-	size, err := measureHead(ctx, head, index)
-	if err != nil {
+	if l.size, err = measureHead(ctx, head); err != nil {
 		return fmt.Errorf("measure the size of the series: %w", err)
 	}
-
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.byMetric, l.series = byMetric, int(head.NumSeries())
-	l.head, l.size = head, size
+	l.head, l.series, l.deleted = head, int(head.NumSeries()), nil
+	l.publishBytes()
 	return nil
 }
 
-// PreCreation returns an *Error if a new series would exceed a limit.
-func (l *Limiter) PreCreation(series labels.Labels) error {
-	perTenant, perMetric := l.limits.MaxSeries(l.tenantID), l.limits.MaxSeriesPerMetric(l.tenantID)
-	if perTenant == 0 && perMetric == 0 {
+// Begin must precede the calls for one batch of samples.
+func (l *Limiter) Begin(now time.Time) {
+	l.ForgetDeleted()
+	l.active.SetTime(now)
+	l.now, l.share, l.ownerIsCurrent = now, 0, false
+	l.perTenant, l.perMetric = l.limits.MaxSeries(l.tenantID), l.limits.MaxSeriesPerMetric(l.tenantID)
+}
+
+// Admit returns an *Error if a sample must be rejected. ref is 0 if the head lacks its series. A sample of an
+// active series is always admitted. The caller must pass each sample that the head accepts to Observe.
+func (l *Limiter) Admit(ref storage.SeriesRef, series labels.Labels, t int64, stale bool) error {
+	if ref != 0 && (stale || l.perTenant == 0 && l.perMetric == 0) {
 		return nil
 	}
-	configuredPerTenant, configuredPerMetric := l.limits.ConfiguredSeriesLimits(l.tenantID)
-	metric, now := series.Get(model.MetricNameLabel), l.now()
-
-	ofMetric := cause{
-		reason: ingesterapi.ReasonPerMetricSeriesLimit, metric: metric,
-		limit: perMetric, configured: configuredPerMetric,
+	if ref == 0 {
+		return l.admitNew(series, t, stale)
 	}
-	ofTenant := cause{reason: ingesterapi.ReasonSeriesLimit, limit: perTenant, configured: configuredPerTenant}
-	l.mu.Lock()
-	if n := l.byMetric[metric]; n != nil {
-		ofMetric.series = *n
+	switch effect, metric := l.active.EffectOf(ref, t); effect {
+	case activeseries.Continues:
+		return l.checkActive(metric, t, lateFactor)
+	case activeseries.Restarts:
+		return l.checkActive(metric, t, 1)
+	default:
+		return nil
 	}
-	ofTenant.series = l.series
-	inHead, bytes := l.series, l.size.bytes
-	l.mu.Unlock()
+}
 
-	for _, c := range [...]*cause{&ofMetric, &ofTenant} {
-		exceeds, err := l.exceeds(c, now)
-		if err != nil {
+// Observe records a sample that the head has accepted.
+func (l *Limiter) Observe(ref storage.SeriesRef, t int64, stale bool) {
+	l.active.Observe(ref, t, stale)
+}
+
+func (l *Limiter) admitNew(series labels.Labels, t int64, stale bool) error {
+	l.ForgetDeleted()
+	if l.perTenant > 0 || l.perMetric > 0 {
+		if err := l.checkActive(series.Get(model.MetricNameLabel), t, 1); err != nil {
 			return err
 		}
-		if exceeds {
-			return l.reject(*c, now)
+	}
+	if l.perTenant > 0 {
+		// When a spike ends, its rejected series get stale markers too. These must not fill the head.
+		if stale && l.series >= l.perTenant && l.now.Sub(l.rejections.lastAt).Abs() < activeseries.Window {
+			return l.rejections.last
+		}
+		if (l.series-inHeadBase)/inHeadFactor >= l.perTenant {
+			return l.reject(cause{kind: tooManyEnded, series: l.series, limit: l.perTenant})
+		}
+		if exceedsSize(l.size.bytes, l.series, l.perTenant) {
+			return l.rejectSize()
 		}
 	}
-	if exceedsSize(bytes, inHead, perTenant) {
-		return l.rejectSize(bytes, inHead, perTenant)
+	if l.memoryRoom(0) <= 0 {
+		return l.rejectMemory()
 	}
 	return nil
 }
 
-// reject returns the error for a series that exceeds a limit.
-func (l *Limiter) reject(c cause, now time.Time) *Error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if c.reason == ingesterapi.ReasonSeriesLimit {
-		c.largest = l.describeLargest(now)
+// checkActive returns an *Error if one more active series of a metric would exceed factor times a limit.
+func (l *Limiter) checkActive(metric string, t int64, factor int) error {
+	c, exceeded := l.findExceeded(metric, factor)
+	if exceeded {
+		l.active.Expire(t)
+		c, exceeded = l.findExceeded(metric, factor)
 	}
-	if c != l.lastCause {
-		l.lastCause, l.lastError = c, &Error{Reason: c.reason, text: c.describe()}
+	if exceeded {
+		return l.reject(c)
 	}
-	return l.lastError
+	return nil
 }
+
+func (l *Limiter) findExceeded(metric string, factor int) (c cause, exceeded bool) {
+	c = cause{kind: tooManyOfMetric, metric: metric, limit: l.perMetric}
+	if l.exceeds(&c, factor) {
+		return c, true
+	}
+	c = cause{kind: tooManyOfTenant, limit: l.perTenant}
+	return c, l.exceeds(&c, factor)
+}
+
+// exceeds reports whether the series that c describes have reached factor times their limit. It sets the numbers
+// in c.
+//
+// In a cluster, a head can exceed its share of a limit although the tenant is below that limit. Series stay active
+// for a while after a larger shard has moved them to other ingesters. Distributors can also apply a smaller shard
+// before this ingester does. Only owned series therefore count toward the share. They are a random sample of the
+// tenant's series with a known fraction, regardless of how distributors route.
+func (l *Limiter) exceeds(c *cause, factor int) bool {
+	totals := func() activeseries.Totals {
+		if c.kind == tooManyOfMetric {
+			return l.active.OfMetric(c.metric)
+		}
+		return l.active.Totals
+	}
+	if c.limit == 0 {
+		return false
+	}
+	if c.series = totals().Active; c.series/factor < c.limit {
+		return false
+	}
+	configured := l.configured(c.kind)
+	if _, inCluster := l.limits.(clusterLimits); !inCluster || c.series/factor >= configured {
+		return true
+	}
+
+	if !l.ownerIsCurrent {
+		if owner := l.currentOwner(); !owner.Same(l.owner) {
+			l.owner = owner
+		}
+		l.ownerIsCurrent = true
+	}
+	l.active.Place(l.owner)
+	c.series, c.limit = totals().Owned, l.owner.Share(configured)
+	return c.series/factor >= c.limit
+}
+
+// clusterLimits is implemented by the Limits of an ingester in a cluster.
+type clusterLimits interface {
+	Owner(tenantID string) locallimits.Owner
+}
+
+var _ clusterLimits = locallimits.Ingester{}
+
+func (l *Limiter) currentOwner() locallimits.Owner {
+	if cluster, ok := l.limits.(clusterLimits); ok {
+		return cluster.Owner(l.tenantID)
+	}
+	return locallimits.Owner{}
+}
+
+// memoryRoom returns the bytes that the tenant may gain before it exceeds its share by extraPercent.
+func (l *Limiter) memoryRoom(extraPercent int64) int64 {
+	if l.share == 0 {
+		l.share = min(l.memory.Share(l.tenantID), math.MaxInt64/4)
+	}
+	return l.share + l.share/100*extraPercent - l.Bytes()
+}
+
+// Count sets the owner of req, and counts the series. lock must be the lock of the TSDB's appends, and the caller
+// must not hold it.
+func (l *Limiter) Count(ctx context.Context, lock sync.Locker, req activeseries.Request) (activeseries.Counts, error) {
+	req.Owner = l.currentOwner()
+	return l.active.Count(ctx, lock, req)
+}
+
+// EndedBefore returns the number of series in the head that have no sample at or after t.
+func (l *Limiter) EndedBefore(t int64, now time.Time) int {
+	l.ForgetDeleted()
+	l.active.SetTime(now)
+	return l.series - l.active.WrittenSince(t)
+}
+
+// PreCreation implements tsdb.SeriesLifecycleCallback. Admit has already checked the series.
+func (*Limiter) PreCreation(labels.Labels) error { return nil }
 
 // PostCreation counts a new series.
 func (l *Limiter) PostCreation(series labels.Labels) {
-	metric := series.Get(model.MetricNameLabel)
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.byMetric == nil {
+	if l.head == nil {
 		return
 	}
-
 	l.series++
 	l.size.addLabels(series, 1)
-	l.adjustOwned(series, metric, 1)
-	if n := l.byMetric[metric]; n != nil {
-		*n++
-	} else {
-		l.byMetric[strings.Clone(metric)] = new(1)
-	}
+	l.publishBytes()
+	l.memory.Allocated(seriesBytes + 2*int64(series.ByteSize())) // The series cache has another copy of the labels.
 }
 
-// PostDeletion stops counting series that have left the head.
+// PostDeletion queues the series that have left the head for ForgetDeleted.
 func (l *Limiter) PostDeletion(deleted map[chunks.HeadSeriesRef]labels.Labels) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.byMetric == nil {
+	if len(deleted) == 0 {
 		return
 	}
+	l.deletedMu.Lock()
+	defer l.deletedMu.Unlock()
+	l.deleted = append(l.deleted, deleted)
+	l.hasDeleted.Store(true)
+}
 
-	l.series -= len(deleted)
-	for ref, series := range deleted {
-		l.size.remove(storage.SeriesRef(ref), series)
-		metric := series.Get(model.MetricNameLabel)
-		l.adjustOwned(series, metric, -1)
-		if n := l.byMetric[metric]; n != nil && *n > 1 {
-			*n--
-		} else {
-			delete(l.byMetric, metric)
-			delete(l.owned, metric)
+// ForgetDeleted stops counting the series that have left the head.
+func (l *Limiter) ForgetDeleted() {
+	if !l.hasDeleted.Load() {
+		return
+	}
+	l.deletedMu.Lock()
+	all := l.deleted
+	l.deleted = nil
+	l.hasDeleted.Store(false)
+	l.deletedMu.Unlock()
+
+	for _, deleted := range all {
+		l.series -= len(deleted)
+		for ref, series := range deleted {
+			l.size.remove(storage.SeriesRef(ref), series)
+			l.active.Remove(storage.SeriesRef(ref))
 		}
 	}
-}
-
-// describeLargest lists the metrics with the most series. The caller must hold l.mu.
-func (l *Limiter) describeLargest(now time.Time) string {
-	if now.Sub(l.largestAt).Abs() < largestMaxAge {
-		return l.largest
-	}
-
-	largerFirst := func(a, b ingesterapi.Count) int {
-		return cmp.Or(cmp.Compare(b.Value, a.Value), cmp.Compare(a.Name, b.Name))
-	}
-	top := make([]ingesterapi.Count, 0, largestMetrics+1)
-	for name, n := range l.byMetric {
-		metric := ingesterapi.Count{Name: name, Value: uint64(*n)}
-		at, _ := slices.BinarySearchFunc(top, metric, largerFirst)
-		top = slices.Insert(top, at, metric)
-		top = top[:min(len(top), largestMetrics)]
-	}
-
-	texts := make([]string, len(top))
-	for i, metric := range top {
-		texts[i] = fmt.Sprintf("%.*q (%d)", maxNameRunes, metric.Name, metric.Value)
-	}
-	l.largest, l.largestAt = strings.Join(texts, ", "), now
-	return l.largest
-}
-
-func (c *cause) describe() string {
-	subject, setting, largest := "the tenant", "max_global_series_per_user", "; largest metrics: "+c.largest
-	if c.reason == ingesterapi.ReasonPerMetricSeriesLimit {
-		subject, setting, largest = fmt.Sprintf("metric %.*q", maxNameRunes, c.metric), "max_series_per_metric", ""
-	}
-	share := ""
-	switch {
-	case c.limit == c.configured:
-	case c.series >= c.configured: // The whole limit applies to all series in the head, whether owned or not.
-		share = " on one ingester, including any that have moved to other ingesters"
-	default:
-		share = fmt.Sprintf(" on one ingester, whose share of the limit is %d", c.limit)
-	}
-	size := ""
-	if c.bytes > 0 {
-		size = fmt.Sprintf(" that count as %d because of their size (labels and histogram buckets)",
-			(c.bytes-baseBytes)/bytesPerSeries)
-	}
-	return fmt.Sprintf("series limit exceeded: %s has %d active series%s%s, and %s is %d%s; %s",
-		subject, c.series, size, share, setting, c.configured, largest, tenant.RaiseHint)
+	l.publishBytes()
 }

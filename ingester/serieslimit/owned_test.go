@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/prometheus/prometheus/model/labels"
-	"github.com/prometheus/prometheus/tsdb"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/ring"
@@ -21,8 +20,7 @@ type testZone struct {
 	t      *testing.T
 	ring   *ring.Ring
 	limits []*locallimits.Ingester
-	heads  []*tsdb.Head
-	now    int64
+	heads  []*testHead
 }
 
 func (z *testZone) Ring() *ring.Ring { return z.ring }
@@ -32,15 +30,7 @@ func newTestZone(t *testing.T) *testZone {
 	z.setLeaving("")
 	for i := range 4 {
 		limits := new(locallimits.ForIngester(nil, z, strconv.Itoa(i)))
-		l := New("t", limits, time.Now)
-		options := tsdb.DefaultHeadOptions()
-		options.ChunkDirRoot, options.SeriesCallback, options.StripeSize = t.TempDir(), l, 64
-		head, err := tsdb.NewHead(nil, nil, nil, nil, options, nil)
-		require.NoError(t, err)
-		require.NoError(t, head.Init(0))
-		t.Cleanup(func() { require.NoError(t, head.Close()) })
-		require.NoError(t, l.Start(t.Context(), head))
-		z.limits, z.heads = append(z.limits, limits), append(z.heads, head)
+		z.limits, z.heads = append(z.limits, limits), append(z.heads, start(t, limits))
 	}
 	return z
 }
@@ -68,16 +58,14 @@ func (z *testZone) configure(v tenant.Values, shardSize int) {
 
 // write routes n series like a distributor with the given shard size. It returns the rejected number.
 func (z *testZone) write(n, shardSize int) (rejected int) {
-	z.now++
 	p := z.ring.Placement("t", shardSize)
 	for i := range n {
 		series := labels.FromStrings("__name__", "m", "i", strconv.Itoa(i))
-		a := z.heads[p.Replicas(p.Partition(labels.StableHash(series))).Members[0]].Appender(z.t.Context())
-		if _, err := a.Append(0, series, z.now, 1); err != nil {
+		h := z.heads[p.Replicas(p.Partition(labels.StableHash(series))).Members[0]]
+		if err := h.write(series, 0, false); err != nil {
 			require.ErrorAs(z.t, err, new(*Error))
 			rejected++
 		}
-		require.NoError(z.t, a.Commit())
 	}
 	return rejected
 }
@@ -134,8 +122,9 @@ func TestSeriesThatLeaveTheHeadAreNoLongerOwned(t *testing.T) {
 	z := newTestZone(t)
 	z.configure(tenant.Values{MaxGlobalSeriesPerUser: 4000}, 2)
 	require.Positive(t, z.write(5000, 2))
-	for _, head := range z.heads {
-		require.NoError(t, head.Truncate(z.now+1))
+	for _, h := range z.heads {
+		require.NoError(t, h.head.Truncate(h.now.UnixMilli()+1))
+		h.now = h.now.Add(time.Second)
 	}
 	require.Zero(t, z.write(4000, 1))
 }

@@ -17,8 +17,10 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/cespare/xxhash/v2"
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/tsdb/chunks"
+	"github.com/prometheus/prometheus/tsdb/encoding"
 	"github.com/prometheus/prometheus/tsdb/record"
 	"github.com/prometheus/prometheus/tsdb/wlog"
 )
@@ -316,7 +318,6 @@ type refReader struct {
 	history       *seriesHistory // may be nil
 
 	dec       record.Decoder
-	series    []record.RefSeries
 	samples   []record.RefSample
 	hists     []record.RefHistogramSample
 	fhists    []record.RefFloatHistogramSample
@@ -333,11 +334,7 @@ func newRefReader() refReader {
 func (r *refReader) read(rec []byte) (err error) {
 	switch r.dec.Type(rec) {
 	case record.Series:
-		r.series, err = r.dec.Series(rec, r.series[:0])
-		updateMaxRef(&r.defined, r.series, func(s *record.RefSeries) chunks.HeadSeriesRef { return s.Ref })
-		if r.history != nil {
-			r.history.add(r.series)
-		}
+		err = r.readSeries(rec)
 	case record.Samples, record.SamplesV2:
 		r.samples, err = r.dec.Samples(rec, r.samples[:0])
 		updateMaxRef(&r.used, r.samples, func(s *record.RefSample) chunks.HeadSeriesRef { return s.Ref })
@@ -361,6 +358,26 @@ func (r *refReader) read(rec []byte) (err error) {
 		_, err = r.dec.Metadata(rec, nil)
 	}
 	return err
+}
+
+// readSeries checks a series record without building its labels, which would take a tenth of the time of a start.
+// Each series is a reference, a number of labels, and the name and value of each label with their lengths.
+func (r *refReader) readSeries(rec []byte) error {
+	d := encoding.Decbuf{B: rec[1:]}
+	for d.Len() > 0 {
+		ref, rest := d.Be64(), d.Get()
+		for n := d.Uvarint(); n > 0 && d.Err() == nil; n-- {
+			d.UvarintBytes()
+			d.UvarintBytes()
+		}
+		if d.Err() != nil {
+			return d.Err()
+		}
+		if r.defined = max(r.defined, ref); r.history != nil {
+			r.history.add(ref, xxhash.Sum64(rest[:len(rest)-d.Len()]))
+		}
+	}
+	return nil
 }
 
 // updateMaxRef sets *highest to the largest series reference (numeric series ID) in items, unless

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/prometheus/prometheus/tsdb/record"
 	"github.com/prometheus/prometheus/tsdb/wlog"
 )
 
@@ -23,14 +22,11 @@ func newSeriesHistory() *seriesHistory {
 	return &seriesHistory{newest: map[uint64]uint64{}, superseded: map[uint64]bool{}}
 }
 
-func (h *seriesHistory) add(series []record.RefSeries) {
-	for _, s := range series {
-		hash := s.Labels.Hash()
-		if old, ok := h.newest[hash]; ok && old != uint64(s.Ref) {
-			h.superseded[old] = true
-		}
-		h.newest[hash] = uint64(s.Ref)
+func (h *seriesHistory) add(ref, labelHash uint64) {
+	if old, ok := h.newest[labelHash]; ok && old != ref {
+		h.superseded[old] = true
 	}
+	h.newest[labelHash] = ref
 }
 
 // checkSnapshot returns the highest series reference in the head snapshot in dir. It returns an

@@ -15,8 +15,10 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"github.com/prometheus/prometheus/tsdb/fileutil"
+	"github.com/prometheus/prometheus/tsdb/wlog"
 
 	"github.com/duramendb/duramen/internal/fsutil"
 )
@@ -50,8 +52,8 @@ type Result struct {
 	// Lost is the corruption that may have destroyed acknowledged samples. It includes the reports
 	// of all permanent backups.
 	Lost []Corruption
-	// HasExemplars is true if the logs contain exemplars.
-	HasExemplars bool
+	// HasExemplars is true if the logs contain exemplars. HasOutOfOrder is true if the out-of-order WAL is not empty.
+	HasExemplars, HasOutOfOrder bool
 	// SnapshotErr is the reason why RepairOptions.Snapshot must not be loaded, or nil.
 	SnapshotErr error
 
@@ -85,6 +87,8 @@ func Repair(ctx context.Context, dir string, o RepairOptions) (r *Result, err er
 		return nil, err
 	}
 	r.HasExemplars = logs.hasExemplars
+	r.HasOutOfOrder = slices.ContainsFunc(logs.segments,
+		func(s segmentScan) bool { return s.log == wlog.WblDirName && s.size > 0 })
 	torn, lost := logs.classify()
 	r.TornTails = torn
 	for _, d := range torn {

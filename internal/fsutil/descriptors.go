@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"math"
 	"os"
+	"strconv"
+	"strings"
 
 	"golang.org/x/sys/unix"
 )
@@ -35,7 +37,33 @@ func Descriptors() (open, limit int, err error) {
 	return len(entries), limit, nil
 }
 
-// descriptorReserve is the number of file descriptors that deferrable work must leave free. The
+// The open file limit is divided so that no consumer can take the descriptors of another. The remaining eighth is
+// for files that are open only briefly, and for connections to peers and to the bucket.
+const tsdbEighths, connectionEighths = 6, 1
+
+// TSDBDescriptors returns the number of file descriptors that the TSDBs of an ingester may hold. Most of their files
+// are mapped into memory, so the kernel's limit on memory maps applies too.
+func TSDBDescriptors() int {
+	n := descriptorShare(tsdbEighths)
+	text, _ := os.ReadFile("/proc/sys/vm/max_map_count") // Only Linux has this limit.
+	if maps, err := strconv.Atoi(strings.TrimSpace(string(text))); err == nil {
+		n = min(n, maps-maps/8)
+	}
+	return n
+}
+
+// ConnectionDescriptors returns the number of file descriptors that HTTP connections may hold.
+func ConnectionDescriptors() int { return descriptorShare(connectionEighths) }
+
+func descriptorShare(eighths int) int {
+	_, limit, err := Descriptors()
+	if err != nil {
+		return math.MaxInt32 // The operating system does not report descriptors.
+	}
+	return limit / 8 * eighths
+}
+
+// descriptorReserve is the number of file descriptors that must stay free. The
 // process needs them to accept connections, write blocks and send alerts.
 const descriptorReserve = 32
 

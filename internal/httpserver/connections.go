@@ -17,8 +17,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 	"golang.org/x/time/rate"
-
-	"github.com/duramendb/duramen/internal/fsutil"
 )
 
 const (
@@ -34,16 +32,6 @@ const (
 	// evictionLogInterval is the minimum time between log lines about evicted or slow connections.
 	evictionLogInterval = time.Minute
 )
-
-// ConnectionLimit returns the number of HTTP connections that the process can afford. That is the
-// configured number, but at most half of the open file limit, so that connections cannot take the
-// file descriptors that the TSDBs need.
-func ConnectionLimit(configured int) int {
-	if _, limit, err := fsutil.Descriptors(); err == nil {
-		return min(configured, limit/2)
-	}
-	return configured
-}
 
 // connectionSet limits the number of open connections. At the limit, it closes the connection that
 // has been idle for the longest time. A connection is idle while no handler runs for an authorized

@@ -37,7 +37,7 @@ type Config struct {
 	ListenAddress string
 	// WebConfigFile is an optional exporter-toolkit file that configures TLS and basic authentication.
 	WebConfigFile string
-	// MaxConnections limits the open connections. It must be positive. See ConnectionLimit.
+	// MaxConnections limits the open connections. It must be positive.
 	MaxConnections int
 	// ShutdownDelay and ShutdownTimeout are the durations of the two phases of Drain.
 	ShutdownDelay   time.Duration

@@ -3,12 +3,11 @@ package memory
 // Consumer identifies a budget of a Plan.
 type Consumer int
 
-// The first two budgets are reservations: the plan keeps their memory free, but no component
-// enforces them.
 const (
-	// Base is for the program, connections, gossip and the index of the disk cache.
+	// Base is for the program, connections, gossip and the index of the disk cache. The plan keeps
+	// this memory free, but no component enforces it.
 	Base Consumer = iota
-	// Heads is for the active series of an ingester, which the series limits of the tenants bound.
+	// Heads is for the series of an ingester. See SeriesBudget.
 	Heads
 
 	// TenantState is for the rules, alerts, metadata and other state that package memaccount divides.

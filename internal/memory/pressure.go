@@ -40,7 +40,7 @@ const (
 	NoPressure Pressure = iota
 	// HighPressure means that the process rejects large queries, and new series of its largest tenants.
 	HighPressure
-	// CriticalPressure means that the process also rejects the new series of all other tenants.
+	// CriticalPressure means that the process also rejects large rule queries, and holds all series to their budget.
 	CriticalPressure
 )
 
@@ -96,4 +96,38 @@ const nearKillFraction = 0.8
 // NearKill reports whether the process holds so much memory that the kernel may soon kill it.
 func (l Limit) NearKill() bool {
 	return float64(ReadUsage().Held) > nearKillFraction*float64(l.Available)
+}
+
+// SeriesBudget is the memory for the series in an ingester's heads, in estimated bytes.
+type SeriesBudget struct {
+	// Reserved is available under any pressure, because the other consumers must yield.
+	Reserved int64
+	// Max is available without pressure. It is above the plan, because most consumers use little of their budgets,
+	// and because the estimate is too high for most series.
+	Max int64
+}
+
+// These are the highest percentages of the limit for the fields of a SeriesBudget.
+const reservedSeriesPercent, maxSeriesPercent = 50, 70
+
+// SeriesBudget returns the budget for series. It is the zero value if the limit is only assumed.
+func (p *Plan) SeriesBudget() SeriesBudget {
+	if p.Limit.Source == sourceAssumed {
+		return SeriesBudget{}
+	}
+	percent := min(p.Limit.Bytes, p.Limit.Available) / 100
+	return SeriesBudget{min(p.budgets[Heads], reservedSeriesPercent*percent), maxSeriesPercent * percent}
+}
+
+// Capacity returns the bytes that all tenants may share, if their series now have the given size. Under high
+// pressure, it is slightly below that size, so that only the largest tenants stop growing.
+func (b SeriesBudget) Capacity(pressure Pressure, used int64) int64 {
+	switch pressure {
+	case NoPressure:
+		return b.Max
+	case HighPressure:
+		return min(b.Max, max(b.Reserved, used-used/10))
+	default:
+		return b.Reserved
+	}
 }

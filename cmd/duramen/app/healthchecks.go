@@ -27,7 +27,7 @@ const (
 func (a *App) healthChecks() []health.Check {
 	checks := []health.Check{
 		{Name: "startup", Run: a.checkStartup},
-		{Name: "file descriptors", Run: checkDescriptors},
+		{Name: "file descriptors", Run: a.checkDescriptors},
 		{Name: "memory pressure", Run: a.checkMemoryPressure},
 		a.certificateCheck(),
 	}
@@ -109,9 +109,9 @@ func (a *App) checkStartup(context.Context) error {
 	return health.AsPending(err)
 }
 
-// checkDescriptors is a health check that fails if too few file descriptors are left to open a
-// tenant's TSDB. It warns if usage approaches the limit.
-func checkDescriptors(context.Context) error {
+// checkDescriptors is a health check that fails if the process has nearly run out of file descriptors.
+// It warns if usage approaches the limit, or if the tenants have no room to grow.
+func (a *App) checkDescriptors(context.Context) error {
 	if err := fsutil.RequireDescriptors(); err != nil {
 		return err
 	}
@@ -119,6 +119,9 @@ func checkDescriptors(context.Context) error {
 	if err == nil && float64(open) >= highDescriptorFraction*float64(limit) {
 		return health.AsWarning(fmt.Errorf("%d of %d file descriptors are in use; raise the limit (ulimit -n)",
 			open, limit))
+	}
+	if a.ingester != nil {
+		return a.ingester.CheckDescriptors()
 	}
 	return nil
 }

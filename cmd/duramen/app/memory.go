@@ -83,9 +83,9 @@ func (a *App) checkMemoryPressure(context.Context) error {
 	if a.pressure.Pressure() == memory.NoPressure {
 		return nil
 	}
-	return health.AsWarning(fmt.Errorf("%s of the memory limit of %s (%s) are in use, so new series and large "+
-		"queries are rejected; add memory, or lower the series limits", unitfmt.Bytes(a.pressure.Usage().Live),
-		unitfmt.Bytes(limit.Bytes), limit.Source))
+	return health.AsWarning(fmt.Errorf("%s of the memory limit of %s (%s) are in use, so large queries and the "+
+		"new series of the largest tenants are rejected; add memory, or lower the series limits",
+		unitfmt.Bytes(a.pressure.Usage().Live), unitfmt.Bytes(limit.Bytes), limit.Source))
 }
 
 func buildAccounts(a *App) (*service.Service, error) {

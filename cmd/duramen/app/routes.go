@@ -13,6 +13,7 @@ import (
 	"github.com/duramendb/duramen/ingester/membership"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/foreignparams"
+	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/inflight"
 	"github.com/duramendb/duramen/internal/logging"
@@ -36,7 +37,7 @@ func buildHTTP(a *App) (*service.Service, error) {
 		return nil, err
 	}
 
-	connections := httpserver.ConnectionLimit(cfg.MaxConnections)
+	connections := min(cfg.MaxConnections, fsutil.ConnectionDescriptors())
 	a.inflight = inflight.New(inflight.Config{
 		MaxBytes: a.memory.Bytes(memory.Requests), MaxRequests: connections, TenantKey: auth.TenantKey,
 		Accounts: a.accounts,

@@ -205,6 +205,7 @@ func buildIngester(a *App) (_ *service.Service, err error) {
 		ClockCheck:       a.clock.Check,
 		VolumeSpace:      a.host.VolumeSpace,
 		SyncVolume:       a.host.SyncVolume,
+		SeriesBudget:     a.memory.SeriesBudget(),
 		Allocated:        a.pressure.Add,
 		Pressure:         a.pressure.Pressure,
 		Accounts:         a.accounts,
