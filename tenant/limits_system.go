@@ -34,7 +34,7 @@ func defaultsOf(id string, v Values) Values {
 	raise(&v.MaxLabelBytesPerSeries, builtIn.MaxLabelBytesPerSeries)
 	raise(&v.MaxLabelNameLength, builtIn.MaxLabelNameLength)
 	raise(&v.MaxLabelValueLength, builtIn.MaxLabelValueLength)
-	raise(&v.MaxNativeHistogramBuckets, builtIn.MaxNativeHistogramBuckets)
+	v.MaxNativeHistogramBuckets = 0
 	raise(&v.MaxRequestBytes, builtIn.MaxRequestBytes)
 
 	// The operator cannot change Duramen's queries either.

@@ -128,10 +128,11 @@ func (v *Values) RegisterFlags(f *flag.FlagSet) {
 		"Maximum size in bytes of a write request after decompression. Larger requests are rejected with 413 before "+
 			"they are decompressed.")
 	f.IntVar(&v.MaxGlobalSeriesPerUser, "limits.max-global-series-per-user", 0,
-		"Maximum number of active series per tenant, before replication. 0 means no limit. Samples of additional "+
-			"series are rejected with 400 and reason series_limit. Series that average more than 3 KiB reach the "+
-			"limit earlier. Existing series are not affected, unless their native histograms keep growing. In a "+
-			"cluster, the limit is divided among the ingesters.")
+		"Maximum number of active series per tenant, before replication. 0 means no limit. A series is active until "+
+			"a stale marker, or for 20 minutes after its last sample. Samples of additional series are rejected with "+
+			"400 and reason series_limit. Series that average more than 3 KiB reach the limit earlier. Active series "+
+			"are not affected, unless their native histograms keep growing. In a cluster, the limit is divided among "+
+			"the ingesters.")
 	f.IntVar(&v.MaxSeriesPerMetric, "limits.max-series-per-metric", 0,
 		"Maximum number of active series per metric name and tenant, before replication. 0 means no limit. Samples of "+
 			"additional series are rejected with 400 and reason per_metric_series_limit. Existing series are not "+
@@ -155,7 +156,7 @@ func (v *Values) RegisterFlags(f *flag.FlagSet) {
 	bytesize.Var(f, &v.MaxLabelBytesPerSeries, "limits.max-label-bytes-per-series", 32<<10,
 		"Maximum total size in bytes of the label names and values of a series. 0 means no limit. Larger series are "+
 			"rejected with 400 and reason labels_too_large.")
-	f.IntVar(&v.MaxNativeHistogramBuckets, "limits.max-native-histogram-buckets", 1000,
+	f.IntVar(&v.MaxNativeHistogramBuckets, "limits.max-native-histogram-buckets", 0,
 		"Maximum number of buckets per native histogram, counting negative, positive and custom buckets. 0 means no "+
 			"limit. The resolution of a larger histogram is reduced until it fits. If that is impossible, the sample "+
 			"is rejected with 400 and reason histogram_too_many_buckets.")
@@ -165,10 +166,10 @@ func (v *Values) RegisterFlags(f *flag.FlagSet) {
 	duration.Var(f, &v.CreationGracePeriod, "limits.creation-grace-period", 10*time.Minute,
 		"Maximum time that a sample timestamp may be ahead of the server clock. Must be at most 30m. Samples further "+
 			"in the future are rejected (reason too_far_in_future).")
-	f.IntVar(&v.MaxMetadataPerUser, "limits.max-metadata-per-user", 10_000,
+	f.IntVar(&v.MaxMetadataPerUser, "limits.max-metadata-per-user", 1_000_000,
 		"Maximum number of metric families per tenant whose metadata (type, help, unit) is stored. 0 disables "+
-			"metadata storage. At the limit, new families replace those that were not received for an hour, and are "+
-			"dropped if there are none. Samples are not affected.")
+			"metadata storage. The tenant's memory account usually fills first. At either limit, new families replace "+
+			"those that were not received for an hour, and are dropped if there are none. Samples are not affected.")
 	f.IntVar(&v.MaxExemplarsPerUser, "limits.max-exemplars-per-user", 100_000,
 		"Maximum number of exemplars per tenant that each ingester keeps in memory, at about 160 bytes each. 0 "+
 			"disables exemplar storage. The buffer grows on demand, within the tenant's memory account. If it is "+

@@ -31,6 +31,10 @@ const (
 	// maxEntryBytes is the encoded size of an entry with these texts, if they need no escaping in JSON.
 	// Escaping can make a text six times as long, so trim limits the mean size to this value.
 	maxEntryBytes = 2400
+	// minSavedBytes is the size up to which an object may grow even if the tenant's memory account is small.
+	minSavedBytes = 24 << 20
+	// entryOverhead is the encoded size of an entry without its texts.
+	entryOverhead = 100
 	// decodingFactor is the memory for reading and decoding an object, relative to its size.
 	decodingFactor = 4
 
@@ -92,7 +96,7 @@ func (s *Store) Load(ctx context.Context, tenantID string) ([]Entry, error) {
 	defer charge.Release()
 	objects.Admit = func(bytes int64) error { return charge.Grow(decodingFactor * bytes) }
 	_, err := objects.ReadComplete(ctx, tenantID, s.mergeInto(all))
-	return s.trim(tenantID, all, 0), err
+	return s.trim(tenantID, all, 0, maxBytes), err
 }
 
 // Save merges entries into the stored metadata of a tenant. It writes nothing if the bucket is up to
@@ -126,7 +130,10 @@ func (s *Store) Save(ctx context.Context, tenantID string, entries []Entry) erro
 	if err != nil {
 		return err
 	}
-	return s.objects.Replace(ctx, tenantID, listing, object{formatVersion, s.trim(tenantID, all, deletedAt)}, deletedAt)
+	// Load must be able to decode the object in half of the tenant's account.
+	size := min(max(s.Accounts.Limit(tenantID)/2/decodingFactor, minSavedBytes), maxBytes)
+	merged := object{formatVersion, s.trim(tenantID, all, deletedAt, int(size))}
+	return s.objects.Replace(ctx, tenantID, listing, merged, deletedAt)
 }
 
 // RefreshInterval returns the interval at which unchanged metadata must be saved again, so that it
@@ -154,9 +161,9 @@ func (s *Store) mergeInto(all map[string]Entry) func(object) error {
 	}
 }
 
-// trim returns the most recently received entries, up to the tenant's limit. It omits the entries
+// trim returns the most recently received entries, up to the tenant's limit and an encoded size. It omits the entries
 // that have expired or were received before the time "oldest".
-func (s *Store) trim(tenantID string, all map[string]Entry, oldest int64) []Entry {
+func (s *Store) trim(tenantID string, all map[string]Entry, oldest int64, size int) []Entry {
 	if retention := s.limits.RetentionPeriod(tenantID); retention > 0 {
 		// Metadata must outlive the samples. The stored time can lag by one refresh interval in the
 		// ingester, by another in Save, and by the time since the metadata was last resent.
@@ -170,10 +177,11 @@ func (s *Store) trim(tenantID string, all map[string]Entry, oldest int64) []Entr
 	entries = slices.DeleteFunc(entries, func(e Entry) bool { return e.SeenAt < oldest })
 	limit, bytes := s.limits.MaxMetadata(tenantID), 0
 	for n, e := range entries {
-		if n >= limit || bytes/maxEntryBytes >= limit {
+		texts := escapedLen(e.Family) + escapedLen(e.Help) + escapedLen(e.Unit)
+		if n >= limit || bytes/maxEntryBytes >= limit || bytes+texts+(n+1)*entryOverhead > size {
 			return entries[:n]
 		}
-		bytes += escapedLen(e.Family) + escapedLen(e.Help) + escapedLen(e.Unit)
+		bytes += texts
 	}
 	return entries
 }

@@ -148,7 +148,7 @@ func TestServedRulesKeepTheirEmptyFields(t *testing.T) {
 }
 
 func TestReportNamesRemovedDefaultLimits(t *testing.T) {
-	_, _, errs := run(t, "cortex", "limits: {max_native_histogram_buckets: 0, max_global_series_per_metric: 0}", "")
-	require.Regexp(t, "max_native_histogram_buckets .*0 replaces Duramen's default of 1000", errs)
+	_, _, errs := run(t, "cortex", "limits: {max_fetched_series_per_query: 0, max_global_series_per_metric: 0}", "")
+	require.Regexp(t, "max_fetched_series_per_query .*0 replaces Duramen's default of", errs)
 	require.Equal(t, 1, strings.Count(errs, "0 replaces"))
 }
