@@ -36,7 +36,7 @@ func Sum(all []*Tenant) (sum Totals) {
 var orders = map[string]func(t *Tenant) float64{
 	"series": func(t *Tenant) float64 { return float64(t.Series) },
 	"series_used": func(t *Tenant) float64 {
-		return float64(t.Series) / float64(max(1, t.MaxSeries)) * float64(min(1, t.MaxSeries))
+		return float64(t.ActiveSeries) / float64(max(1, t.MaxSeries)) * float64(min(1, t.MaxSeries))
 	},
 	"active_series":        func(t *Tenant) float64 { return float64(t.ActiveSeries) },
 	"growth":               func(t *Tenant) float64 { return t.Growth },

@@ -57,12 +57,13 @@ func (m *Memory) fullerThan(other *Memory) bool {
 // Tenant is the cluster-wide usage of one tenant. A limit of 0 means unlimited.
 type Tenant struct {
 	Tenant string `json:"tenant"`
-	// ActiveSeries is the number of series with a sample in the last 20 minutes.
+	// ActiveSeries is the number of series with a sample in the last 20 minutes and no stale marker after it.
+	// MaxSeries limits it.
 	ActiveSeries uint64 `json:"active_series"`
 	// ByValue holds the active series for the largest values of the label that the reports have counted.
 	ByValue map[string]float64 `json:"-"`
-	// Series is the number of series in memory, which MaxSeries limits. SeriesBefore is the number at
-	// the start of the compared period.
+	// Series is the number of series in memory. SeriesBefore is the number at the start
+	// of the compared period.
 	Series       uint64 `json:"series"`
 	SeriesBefore uint64 `json:"series_before"`
 	MaxSeries    int    `json:"max_series"`

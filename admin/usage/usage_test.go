@@ -123,8 +123,8 @@ func TestAggregateMergesRejectionsAndSizes(t *testing.T) {
 func TestOrders(t *testing.T) {
 	all := []*Tenant{
 		{Tenant: "b", Series: 5},
-		{Tenant: "c", Series: 9, MaxSeries: 90},
-		{Tenant: "Ab", Series: 5, MaxSeries: 5},
+		{Tenant: "c", Series: 900, ActiveSeries: 9, MaxSeries: 90},
+		{Tenant: "Ab", Series: 5, ActiveSeries: 5, MaxSeries: 5},
 		{Tenant: "d", Growth: 1},
 	}
 	names := func(all []*Tenant) (out string) {

@@ -103,8 +103,8 @@ groups:
             https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenmemorynearlimit
           summary: Duramen on {{ $labels.instance }} is near its memory limit.
           description: >-
-            New series and large queries fail with HTTP 503. Add memory, or limit the series of the tenant that has
-            grown. The Tenants page shows the growth.
+            Large queries fail with HTTP 503, and the largest tenants can lose their new series. Add memory, or limit
+            the series of the tenant that has grown. The Tenants page shows the growth.
 
       - alert: DuramenSamplesDeferred
         expr: rate(duramen_ingester_deferred_samples_total[5m]) > 0
@@ -139,8 +139,8 @@ groups:
             https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenfiledescriptorslow
           summary: Duramen on {{ $labels.instance }} is running out of file descriptors.
           description: >-
-            The process is close to its open file limit. When the limit is almost reached, writes for new tenants fail
-            with HTTP 503. Raise the limit (ulimit -n).
+            The process is close to its open file limit, or its tenants have no room to grow. The requests of some
+            tenants must then take turns. Raise the limit (ulimit -n).
 
       - alert: DuramenBucketUnavailable
         expr: >-
@@ -371,10 +371,10 @@ groups:
         annotations:
           runbook_url: >-
             https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramentenantserieslimit
-          summary: Tenant {{ $labels.tenant }} has reached its active series limit.
+          summary: Tenant {{ $labels.tenant }} has reached its series limit or its share of memory.
           description: >-
-            Samples of new series are discarded. Existing series are not affected. Raise max_global_series_per_user for
-            the tenant, or send fewer series.
+            Samples of new series are discarded. Existing series are not affected. Send fewer series, or raise
+            max_global_series_per_user for the tenant. If the log says "lack of memory", add memory instead.
 
       - alert: DuramenRequestsRejected
         expr: sum without (reason) (rate(duramen_http_rejected_requests_total{reason!="body_timeout"}[3m])) > 0

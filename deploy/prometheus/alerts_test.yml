@@ -947,11 +947,12 @@ tests:
   - name: usage above 80% of a limit fires an alert, but usage without a limit does not
     interval: 1m
     input_series:
-      - {series: 'duramen_usage_in_memory_series{tenant="x"}', values: 80x10 81x10}
+      - {series: 'duramen_usage_active_series{tenant="x"}', values: 80x10 81x10}
+      - {series: 'duramen_usage_in_memory_series{tenant="x"}', values: 300x20}
       - {series: 'duramen_usage_active_series_limit{tenant="x"}', values: 100x20}
       - {series: 'duramen_usage_ingested_samples_per_second{tenant="x"}', values: 80x10 81x10}
       - {series: 'duramen_usage_ingestion_rate_limit{tenant="x"}', values: 100x20}
-      - {series: 'duramen_usage_in_memory_series{tenant="y"}', values: 1000x20}
+      - {series: 'duramen_usage_active_series{tenant="y"}', values: 1000x20}
       - {series: 'duramen_usage_ingested_samples_per_second{tenant="y"}', values: 1000x20}
     alert_rule_test:
       - {eval_time: 10m, alertname: DuramenTenantNearSeriesLimit}

@@ -6,8 +6,7 @@ groups:
     interval: 1m
     rules:
       - alert: DuramenTenantNearSeriesLimit
-        # A ruler of version 0.2.0 records only the active series.
-        expr: (duramen_usage_in_memory_series or duramen_usage_active_series) / duramen_usage_active_series_limit > 0.8
+        expr: duramen_usage_active_series / duramen_usage_active_series_limit > 0.8
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -91,7 +91,7 @@ func writeHealth(w cli.Text, h *admin.DataHealth) {
 	}
 	if u := h.Usage; u != nil {
 		header(1, "RESOURCE", "USAGE", "LIMIT")
-		w.Row("series in memory", u.Series, formatLimit(float64(u.MaxSeries)))
+		w.Row("active series", u.ActiveSeries, formatLimit(float64(u.MaxSeries)))
 		w.Row("samples per second", fmt.Sprintf("%.1f", u.SamplesPerSecond), formatLimit(u.IngestionRate))
 	}
 }

@@ -102,8 +102,8 @@ func showUsage(ctx context.Context, env cli.Env, server *target.Server) error {
 	return server.Write(env, t, func(w cli.Text) {
 		w.Linef("tenant %s: %s, last write: %s\n", t.Tenant, state(t), lastWrite(t))
 		w.Row("RESOURCE", "USAGE", "LIMIT")
-		w.Row("active series", t.ActiveSeries, "–")
-		w.Row("series in memory", t.Series, formatLimit(float64(t.MaxSeries)))
+		w.Row("active series", t.ActiveSeries, formatLimit(float64(t.MaxSeries)))
+		w.Row("series in memory", t.Series, "–")
 		w.Row("samples per second", fmt.Sprintf("%.1f", t.SamplesPerSecond), formatLimit(t.IngestionRate))
 		if m := t.Memory; m != nil {
 			w.Row("memory account", unitfmt.Bytes(m.Bytes), unitfmt.Bytes(m.LimitBytes))

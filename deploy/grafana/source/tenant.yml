@@ -110,7 +110,7 @@ rows:
     usage: true
     panels:
       - title: Active series
-        description: Series with a sample in the last 20 minutes, series in memory, and the limit of the latter.
+        description: Active series and their limit, and the series in memory.
         unit: short
         queries:
           - legend: active

@@ -190,7 +190,7 @@ function Report({ health: h }: { health: Health }) {
       <h2>Limits</h2>
       <PropertyList
         items={{
-          "Series in memory": usageOf(h.usage.series, h.usage.max_series),
+          "Active series": usageOf(h.usage.active_series, h.usage.max_series),
           "Samples per second": usageOf(h.usage.samples_per_second, h.usage.ingestion_rate),
         }}
       />

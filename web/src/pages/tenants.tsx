@@ -56,7 +56,7 @@ const columns: Column<TenantUsage>[] = [
     name: "active series",
     value: t => t.active_series,
     render: t => formatCompact(t.active_series),
-    tooltip: "Series with a sample in the last 20 minutes",
+    tooltip: "Series with a sample in the last 20 minutes, and no stale marker after it",
     wideOnly: true,
   },
   {
@@ -69,12 +69,14 @@ const columns: Column<TenantUsage>[] = [
   {
     name: "of its limit",
     heading: "Limit usage",
-    tooltip: "Series in memory relative to limits.max_global_series_per_user",
-    value: t => (t.max_series ? t.series / t.max_series : 0),
+    tooltip: "Active series relative to limits.max_global_series_per_user",
+    value: t => (t.max_series ? t.active_series / t.max_series : 0),
     wideOnly: true,
     render: t =>
       t.max_series ? (
-        <UsageBar fraction={t.series / t.max_series}>{formatPercent(t.series / t.max_series)}</UsageBar>
+        <UsageBar fraction={t.active_series / t.max_series}>
+          {formatPercent(t.active_series / t.max_series)}
+        </UsageBar>
       ) : (
         <span class="dim">No limit</span>
       ),

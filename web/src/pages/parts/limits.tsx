@@ -58,7 +58,7 @@ export function LimitsTable({ usage: t, limits: l = {}, deletions }: LimitsTable
           </tr>
         </thead>
         <tbody>
-          {row("Series in memory", "max_global_series_per_user", t.max_series, { used: t.series })}
+          {row("Active series", "max_global_series_per_user", t.max_series, { used: t.active_series })}
           {row("Samples per second", "ingestion_rate", t.ingestion_rate, { used: t.samples_per_second })}
           {row("Memory", "max_memory_bytes", t.memory?.limit_bytes, { used: t.memory?.bytes, format: formatBytes })}
           {row("Series deletions", "max_deletions", l.max_deletions, { used: deletions })}

@@ -98,7 +98,7 @@ export function Explorer({ usage }: { usage: MetricUsage | undefined }) {
 const sum = (counts: Map<string, number>) => [...counts.values()].reduce((a, b) => a + b, 0);
 
 function Summary({ data, growth, period }: { data: Cardinality; growth: Growth | undefined; period: string }) {
-  const noun = data.day ? `series on ${data.day}` : "active series";
+  const noun = data.day ? `series on ${data.day}` : "series in memory";
   if (!data.series) return <p class="dim">No {noun} match.</p>;
   const receiving = growth ? sum(growth.metrics.now) : 0;
   return (
@@ -129,7 +129,7 @@ function valueColumns(name: string, total: number, change: Change | undefined): 
     },
     {
       name: "churn",
-      tooltip: "Fraction of the active series that no longer receive samples. They count against the series limit.",
+      tooltip: "Fraction of the series in memory that no longer receive samples",
       wideOnly: true,
       value: stale,
       render: v => <span class={stale(v) >= 0.5 ? "warn" : "dim"}>{change ? formatPercent(stale(v)) : "–"}</span>,
