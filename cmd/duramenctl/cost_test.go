@@ -90,6 +90,26 @@ func TestCostMatchesManualCalculation(t *testing.T) {
 	}
 }
 
+func TestCostOfChurnAndTenants(t *testing.T) {
+	quantities := func(flags string) (all []float64) {
+		for _, item := range estimateCost(t, strings.Fields(roundCostInputs+" -zones=1 "+flags)...).Items {
+			all = append(all, item.Quantity)
+		}
+		return all
+	}
+	const cores, memory, bucket = 0, 1, 3
+	// Without churn, the series need 80 GiB. Ended series stay for 3 hours, or for 51 minutes with early compactions.
+	for churn, want := range map[string]float64{"0.125": 110, "0.5": 160, "2": 216} {
+		require.InDelta(t, want, quantities("-churn=" + churn)[memory], 1, churn)
+	}
+	require.Equal(t, 84.0, quantities("-tenants=1025 -measured.tenant-bytes=1048576")[memory])
+
+	// 5,825 new series per second use 5.8 cores. Each hour adds 10 GiB of indexes.
+	steady, churned := quantities(""), quantities("-churn=2 -measured.new-series-us=1000")
+	require.Equal(t, 12.0, churned[cores]-steady[cores])
+	require.InDelta(t, 100*24*10, churned[bucket]-steady[bucket], 1e-3)
+}
+
 func TestCostAddsCoresForMemory(t *testing.T) {
 	r := estimateCost(t, strings.Fields(roundCostInputs+" -assume.memory-per-core=2")...)
 	require.Equal(t, 120.0, r.Items[0].Quantity)
@@ -115,6 +135,7 @@ func TestCostStatesAssumptionsAndSources(t *testing.T) {
 
 func TestCostRejectsInvalidInput(t *testing.T) {
 	for _, arg := range []string{
+		"-churn=-1", "-tenants=0", "-tenants=2e6",
 		"-series=0", "-series=1.5", "-series=1e300", "-series=many", "-zones=0", "-zones=2", "-scrape-interval=0",
 		"-scrape-interval=2y", "-retention=0s", "-retention=13m", "-pack-blocks-after=-24h", "-pack-blocks-after=14m",
 		"-price.core=-1", "-price.bucket=NaN", "-measured.plain-bytes=Inf", "-assume.utilization=0",

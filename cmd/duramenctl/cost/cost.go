@@ -99,7 +99,7 @@ func (in *inputs) assumptions() []string {
 	all := []string{
 		"The bucket has reached its retention. A month has 730 hours.",
 		"Every node runs all roles. Each zone holds one replica of all series, and the bucket holds one in total.",
-		"The load is constant, series have no churn, and there are few tenants.",
+		"The load is constant. A replaced series adds one index entry to the bucket, and no chunk overhead.",
 		"The default bytes per sample are from mostly idle targets at 15 seconds. Busy targets need more.",
 		"Traffic to the bucket is free. Traffic of clients, load balancers, backups and discounts are not included.",
 	}

@@ -20,6 +20,10 @@ const (
 	// walHours and localBlockHours are the hours of samples on the disk of an ingester. Each of these blocks
 	// covers blockHours. See "Formulas" in docs/operations/capacity-planning.md.
 	walHours, localBlockHours, blockHours = 3, 12, 2
+	// An ended series stays in memory for up to regularStayHours. If that would exceed earlyExcess times the active
+	// series, early compactions shorten the stay, to no less than earlyStayHours. They then write a block every
+	// earlyBlockHours. See "Early compaction" in docs/concepts/series-and-memory.md.
+	regularStayHours, earlyStayHours, earlyExcess, earlyBlockHours = 3, 0.85, 1, 0.5
 	// diskCacheBytes is the default of chunkstore.disk_cache.max_bytes.
 	diskCacheBytes = 10 * gib
 	// compactionPasses is the number of times that the compactor writes a sample of a large tenant. See
@@ -37,7 +41,7 @@ type inputs struct {
 	packAfter                 time.Duration // 0 if blocks are not packed
 	zones                     int           // 1 for a single node, or 3 for one replica in each of 3 zones
 
-	series, ruleEvaluations, dashboardQueries float64
+	series, churn, tenants, ruleEvaluations, dashboardQueries float64
 
 	price struct{ core, memory, disk, bucket, writes, reads, crossZone float64 }
 
@@ -51,6 +55,7 @@ type inputs struct {
 		singleWriteNs, clusterWriteNs, flushNs                     float64
 		compactionNs, rollupNs, packNs                             float64
 		ruleMs, queryMs                                            float64
+		newSeriesUs, tenantBytes                                   float64
 		nodeRequests                                               float64
 		crossZoneSample, crossZoneRule, crossZoneQuery             float64
 	}
@@ -105,6 +110,23 @@ func (in *inputs) queries(d time.Duration) (rules, dashboards float64) {
 // packs reports whether blocks are packed before retention deletes them.
 func (in *inputs) packs() bool { return in.packAfter > 0 && in.packAfter < in.retention }
 
+// seriesInMemory returns the peak number of active and ended series in one zone.
+func (in *inputs) seriesInMemory() float64 {
+	return in.series * (1 + min(in.churn*regularStayHours, max(earlyExcess, in.churn*earlyStayHours)))
+}
+
+// indexedSeries returns the sum of the series of the blocks that an ingester writes during d.
+func (in *inputs) indexedSeries(d time.Duration) float64 {
+	hoursPerBlock := float64(blockHours)
+	if in.churn*regularStayHours > earlyExcess {
+		hoursPerBlock = earlyBlockHours
+	}
+	return in.series*d.Hours()/hoursPerBlock + in.newSeries(d)
+}
+
+// newSeries returns the number of series that are replaced during d.
+func (in *inputs) newSeries(d time.Duration) float64 { return in.series * in.churn * d.Hours() }
+
 func (in *inputs) nodes() float64 {
 	return float64(in.zones) * math.Ceil(in.series/in.assumed.seriesPerNode)
 }
@@ -113,11 +135,12 @@ func (in *inputs) nodes() float64 {
 func (in *inputs) machines() (cores, memory, disk float64) {
 	m, zones := &in.measured, float64(in.zones)
 
-	zoneMemory := math.Ceil(in.series * m.memoryBytes / in.assumed.seriesMemoryFraction / gib)
+	seriesBytes := in.seriesInMemory()*m.memoryBytes + (in.tenants-1)*m.tenantBytes
+	zoneMemory := math.Ceil(seriesBytes / in.assumed.seriesMemoryFraction / gib)
 	zoneCores := math.Ceil(max(in.busyCores()/zones/in.assumed.utilization, zoneMemory/in.assumed.memoryPerCore))
 
 	zoneData := in.samples(walHours*time.Hour)*m.walBytes + in.samples(localBlockHours*time.Hour)*m.plainBytes +
-		localBlockHours/blockHours*in.series*m.indexBytes
+		in.indexedSeries(localBlockHours*time.Hour)*m.indexBytes
 	disk = math.Ceil((zones*zoneData/in.assumed.utilization + in.nodes()*diskCacheBytes) / gib)
 
 	return zones * zoneCores, zones * zoneMemory, disk
@@ -136,22 +159,24 @@ func (in *inputs) busyCores() float64 {
 		sampleNs += m.packNs
 	}
 	rules, dashboards := in.queries(time.Second)
-	return in.samples(time.Second)*sampleNs/1e9 + queryFactor*(rules*m.ruleMs+dashboards*m.queryMs)/1e3
+	return in.samples(time.Second)*sampleNs/1e9 + float64(in.zones)*in.newSeries(time.Second)*m.newSeriesUs/1e6 +
+		queryFactor*(rules*m.ruleMs+dashboards*m.queryMs)/1e3
 }
 
 // bucketBytes returns the size of the bucket. Compaction leaves one replica.
 func (in *inputs) bucketBytes() float64 {
+	churnBytes := in.newSeries(in.retention) * in.measured.indexBytes
 	if !in.packs() {
-		return in.samples(in.retention) * in.measured.plainBytes
+		return churnBytes + in.samples(in.retention)*in.measured.plainBytes
 	}
-	return in.samples(in.packAfter)*in.measured.plainBytes +
+	return churnBytes + in.samples(in.packAfter)*in.measured.plainBytes +
 		in.samples(in.retention-in.packAfter)*in.measured.packedBytes
 }
 
 // bucketRequests returns the requests per month.
 func (in *inputs) bucketRequests() (writes, reads float64) {
 	m := &in.measured
-	plain := in.samples(month) * m.plainBytes
+	plain := in.samples(month)*m.plainBytes + in.newSeries(month)*m.indexBytes
 
 	// Each zone uploads a replica. A later job reads each uploaded block and each output of a compaction. The
 	// compactor also reads its outputs back to verify them.

@@ -39,6 +39,8 @@ func (in *inputs) parameters() (all []parameter) {
 
 	source = sourceWorkload
 	add(&in.series, "series", million, "Number of active series, such as 1e7.")
+	add(&in.churn, "churn", 0, "Fraction of the series that is replaced per hour, such as 2 for pods of 30 minutes.")
+	add(&in.tenants, "tenants", 1, "Number of tenants. Each is assumed to use one node per zone.")
 	add(&in.ruleEvaluations, "rule-evaluations", 1000,
 		"Rule evaluations per minute and million series. Each aggregates metrics of a tenant with 20,000 series.")
 	add(&in.dashboardQueries, "dashboard-queries", 100,
@@ -79,6 +81,11 @@ func (in *inputs) parameters() (all []parameter) {
 	add(&m.indexBytes, "measured.index-bytes", 189, "Index bytes per series in a block of an ingester.")
 	add(&m.singleWriteNs, "measured.single-write-ns", 1460, "CPU nanoseconds to ingest a sample on a single node.")
 	add(&m.flushNs, "measured.flush-ns", 231, "CPU nanoseconds per sample and replica to write and upload a block.")
+
+	// docs/evaluate/benchmarks.md, "Production load".
+	source = "make bench NAME=load"
+	add(&m.newSeriesUs, "measured.new-series-us", 60, "CPU microseconds per replica to create and flush a series.")
+	add(&m.tenantBytes, "measured.tenant-bytes", 480_000, "Bytes of memory per tenant and replica, without series.")
 
 	// docs/evaluate/benchmarks.md, "Ingestion with replication factor 3", row "all".
 	source = "make bench NAME=cluster"
@@ -140,6 +147,7 @@ func (in *inputs) validate() error {
 		requirement string
 	}{
 		{in.series >= 1 && in.series == math.Trunc(in.series), "series", in.series, "must be a positive integer"},
+		{in.tenants >= 1 && in.tenants <= in.series, "tenants", in.tenants, "must be between 1 and -series"},
 		{in.zones == 1 || in.zones == 3, "zones", in.zones, "must be 1 or 3, because no other layout is measured"},
 		{in.scrapeInterval > 0, "scrape-interval", duration.Text(in.scrapeInterval), "must be positive"},
 		{in.retention > 0, "retention", duration.Text(in.retention), "must be positive, such as 90d"},
