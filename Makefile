@@ -129,6 +129,7 @@ BENCH_go      = $(GO) test -run '^$$' -bench . -benchmem $$($(IN_PROCESS))
 BENCH_ingest  = $(GO) run ./test/bench/ingest
 BENCH_cluster = $(BENCH_ingest) -servers=prometheus,duramen,separate,all -versions=1
 BENCH_sizing  = $(BENCH_ingest) -sizing
+BENCH_load    = $(GO) run ./test/bench/load
 BENCH_queries = $(GO) run ./test/bench/queries
 BENCH_years   = $(BENCH_queries) -workload=years
 BENCH_scale   = $(GO) run ./test/bench/scale
@@ -138,7 +139,7 @@ BENCH_compact = $(GO) run ./test/bench/compact
 BENCH_size    = $(GO) run ./test/bench/size
 BENCHMARKS    = $(sort $(patsubst BENCH_%,%,$(filter BENCH_%,$(.VARIABLES))))
 
-bench: $(if $(filter ingest cluster queries years size,$(NAME)),$(TOOLS))
-bench: $(if $(filter queries years size,$(NAME)),victoriametrics)
+bench: $(if $(filter ingest cluster load queries years size,$(NAME)),$(TOOLS))
+bench: $(if $(filter load queries years size,$(NAME)),victoriametrics)
 bench: ## run a benchmark (NAME=name ARGS=flags); without NAME, list the benchmarks
 	$(or $(BENCH_$(NAME)),$(error set NAME to one of: $(BENCHMARKS))) $(ARGS)
