@@ -51,6 +51,7 @@ var operations = map[string]struct {
 	"repair":                   {2, (*world).repair},
 	"quarantine":               {1, (*world).quarantine},
 	"deltas":                   {3, (*world).writeDeltas},
+	"churn":                    {1, (*world).churn},
 	"ha-backlog":               {2, (*world).writeHABacklog},
 }
 
@@ -115,10 +116,11 @@ func (w *world) addRetentionRule() {
 func (w *world) snapshot() string {
 	w.flush() // A head with out-of-order samples gets no snapshot.
 	now := client.Now()
+	w.wroteCurrent = true
 	w.write([]sample{{series: seriesID{"a", "0"}, t: now, v: 1}, {series: seriesID{"h", "0"}, t: now, v: 1}})
 	var text strings.Builder
-	for n := range 100 {
-		fmt.Fprintf(&text, "filler{n=\"%d\"} 1\n", n)
+	for n := range 100 { // A head with small logs gets no snapshot either.
+		fmt.Fprintf(&text, "filler{n=\"%d\",x=%[2]q,y=%[2]q} 1\n", n, strings.Repeat("x", 3000))
 	}
 	w.post("/api/v1/import/prometheus", text.String())
 	w.shutDown()

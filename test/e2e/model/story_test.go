@@ -109,6 +109,7 @@ func TestStories(t *testing.T) {
 		"upload after a deletion":     "delete:90742 upload:66017",
 		"rebuild after a correction":  "upload:42221 compact:78124 correct:22284 compact:82970 rebuild:11625",
 		"deltas and HA backlogs":      "deltas:1 ha-backlog:1 deltas:2 ha-backlog:2 flush:1 compact:1 ha-backlog:3",
+		"early compaction":            "write:1 late:2 churn:3 kill:4 delete:5 rewrite:6 churn:7 restart:8 compact:9",
 		"labels of late samples":      "write:1 late:2 late:3",
 		"repair from a foreign block": "delete:14 adopt:66017 upload:66017 shards:1 late:4 upload:5 repair:3",
 		"rebuild after a quarantine":  "quarantine:1 rebuild:11625",

@@ -55,6 +55,7 @@ type world struct {
 	// Samples lie in the two days from past, whose week is due for a rollup, and in the hours from recent.
 	past, recent int64
 	batches      int64 // number of generated batches of samples
+	wroteCurrent bool  // true once a sample had the current time
 
 	store      *s3test.Server
 	proxy      *faultproxy.Proxy // between the server and the store
