@@ -209,7 +209,7 @@ func (h history) restore(limit int64, now time.Time, floor int64) history {
 	return h
 }
 
-// appendBounded returns a new slice with the last maxTerms elements of s followed by e.
+// appendBounded returns a new slice with the last maxChanges elements of s followed by e.
 func appendBounded[E any](s []E, e E) []E {
-	return append(slices.Clip(s[max(0, len(s)+1-maxTerms):]), e)
+	return append(slices.Clip(s[max(0, len(s)+1-maxChanges):]), e)
 }

@@ -36,12 +36,14 @@ const (
 	// noFloor is the floor of a voter that may lease any time.
 	noFloor = math.MinInt64
 	// maxTerms limits the history of a pair, and thereby the number of replica names in it.
-	maxTerms = 32
+	maxTerms = 128
 	// maxHoles limits the holes between two terms of one replica. The terms that fill them must fit into
-	// the history too.
-	maxHoles = 10
-	// maxHistoryBytes limits the total length of these names. Names of up to 128 bytes never reach it.
-	maxHistoryBytes = maxTerms * 128
+	// the history too. It allows one outage every 2 minutes during the 2 hours that a standby can buffer.
+	maxHoles = 60
+	// maxChanges limits the recorded election times.
+	maxChanges = 32
+	// maxHistoryBytes limits the total length of these names. Names of up to 64 bytes never reach it.
+	maxHistoryBytes = maxTerms * 64
 	// maxTermsBytes is the memory of the longest list of terms.
 	maxTermsBytes = 2*maxTerms*32 + maxHistoryBytes
 	// MaxNameBytes limits the length of cluster and replica names, which voters keep in memory.

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -59,11 +58,11 @@ func TestVoterSurvivesInterruptedAppend(t *testing.T) {
 }
 
 func TestVoterKeepsFewerTermsOfLongNames(t *testing.T) {
-	for length, want := range map[int]int{128: maxTerms, MaxNameBytes: 8} {
+	for length, want := range map[int]int{64: maxTerms, 128: 64, MaxNameBytes: 16} {
 		v := newTestVoter(t, newMemoryStore())
 		var last vote
 		for i := range maxTerms + 1 {
-			name := strings.Repeat(string(rune('A'+i)), length)
+			name := fmt.Sprintf("%0*d", length, i)
 			last = v.claimAfter(simTimeout, "c", name)
 			require.Equal(t, name, last.leader())
 		}

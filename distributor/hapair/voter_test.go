@@ -128,6 +128,35 @@ func TestVoterClosesTheShortestHoles(t *testing.T) {
 	require.EqualValues(t, noFloor, got.Floor)
 }
 
+// The leader is down for one of every two minutes, while the standby cannot reach Duramen for the 2 hours that
+// Prometheus can buffer.
+func TestStandbyFillsEveryOutageOfFlappingLeader(t *testing.T) {
+	const scrape = 15 * time.Second
+	v := newTestVoter(t, newMemoryStore())
+	start := v.now
+	var onlyCopies []int64
+	for at := start; at.Before(start.Add(2 * time.Hour)); at = at.Add(scrape) {
+		switch phase := at.Sub(start) % (2 * time.Minute); {
+		case phase < time.Minute:
+			v.claimAfter(at.Sub(v.now), "c", "a")
+		case phase > time.Minute: // The first scrape can fall into the margin after the leader's term.
+			onlyCopies = append(onlyCopies, at.UnixMilli())
+		}
+	}
+
+	v.now = v.now.Add(2 * time.Minute)
+	lost := 0
+	for at := start; at.Before(start.Add(2 * time.Hour)); at = at.Add(scrape) {
+		got, err := v.claim(claim{Source: Source{"c", "b"}, Tenant: simTenant, Runs: runAt(at)})
+		require.NoError(t, err)
+		covers := func(x term) bool { return x.Replica == "b" && x.From <= at.UnixMilli() && at.UnixMilli() <= x.Until }
+		if slices.Contains(onlyCopies, at.UnixMilli()) && !slices.ContainsFunc(got.Terms, covers) {
+			lost++
+		}
+	}
+	require.Zero(t, lost, "of %d scrapes that only the standby has", len(onlyCopies))
+}
+
 func lastTerm(v vote) term { return history{Terms: v.Terms}.last() }
 
 func TestVoterWithCorruptFileDoesNotLeaseOldTime(t *testing.T) {
