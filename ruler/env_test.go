@@ -347,6 +347,9 @@ func (m *member) QueryRule(
 	if err := m.storeError(ctx); err != nil {
 		return nil, nil, err
 	}
+	if err := readDeltas(ctx); err != nil {
+		return nil, nil, err
+	}
 	if strings.HasSuffix(expr, slowSuffix) {
 		if err := service.Wait(ctx, slowQueryTime); err != nil {
 			return nil, nil, err

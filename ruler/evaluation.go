@@ -15,6 +15,7 @@ import (
 	"github.com/prometheus/prometheus/rules"
 	"github.com/prometheus/prometheus/storage"
 
+	"github.com/duramendb/duramen/internal/delta"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/incomplete"
 	"github.com/duramendb/duramen/internal/memaccount"
@@ -262,10 +263,20 @@ func (e *evaluation) query(ctx context.Context, expr string, at time.Time) (prom
 
 	ctx, cancel := context.WithTimeout(ctx, e.queryTimeout())
 	defer cancel()
+	_, records := e.task.rule.(*rules.RecordingRule)
+	ctx = delta.WithGuard(ctx, func() delta.Guard {
+		parsed, err := e.opts.Parser.ParseExpr(expr)
+		switch {
+		case err != nil: // The querier has already parsed the same text.
+			return nil
+		case records:
+			return delta.ForRecordingRule(parsed)
+		}
+		return delta.ForQuery(parsed)
+	})
 	result, gaps, err := e.store.QueryRule(ctx, e.tenant, e.sources, expr, at)
 	// A stored result is permanent, and a later query would return it without the warning.
-	if _, records := e.task.rule.(*rules.RecordingRule); records && err == nil &&
-		e.now().Sub(e.evalTime) < maxRecordingWait {
+	if records && err == nil && e.now().Sub(e.evalTime) < maxRecordingWait {
 		if i := slices.IndexFunc(gaps, incomplete.IsTemporary); i >= 0 {
 			return nil, errkind.New(errkind.Unavailable, "the result is not recorded: %s", gaps[i])
 		}

@@ -4,10 +4,12 @@
 // increase over a range is therefore the sum of the samples in that range, which needs no start timestamps.
 //
 // A query first runs unchanged. If a counter function selects a series with the Label, the read fails with
-// ErrFound, and the query runs again as the result of Rewrite. Other queries pay one label lookup per series.
+// ErrFound, and the query runs again as the result of Rewrite. Other queries pay one label lookup per series. A
+// Guard rejects the uses of deltas that no rewrite can correct.
 package delta
 
 import (
+	"context"
 	"errors"
 
 	"github.com/prometheus/prometheus/model/labels"
@@ -22,8 +24,7 @@ const (
 
 // ErrFound means that a function for cumulative counters has selected a series of deltas. Users see it only for a
 // subquery, which Rewrite cannot replace.
-var ErrFound = errors.New("a subquery repeats or skips deltas; apply rate, irate, increase or resets to a range " +
-	"selector such as [5m] instead")
+var ErrFound = errors.New(subqueryProblem)
 
 // Is reports whether lset belongs to a series of deltas.
 func Is(lset labels.Labels) bool { return lset.Get(Label) == Value }
@@ -37,32 +38,53 @@ func Misreads(function string) bool {
 	return false
 }
 
-// Reject returns a set that fails with ErrFound at the first series of deltas.
-func Reject(set storage.ChunkSeriesSet) storage.ChunkSeriesSet {
-	return &rejectingSet{ChunkSeriesSet: set}
+// Reject returns a set that fails at the first series of deltas that a query would misread. function is the
+// PromQL function that receives the series. The error is that of a Guard in ctx, or else ErrFound.
+func Reject(ctx context.Context, set storage.ChunkSeriesSet, function string) storage.ChunkSeriesSet {
+	guards, misreads := guardsOf(ctx), Misreads(function)
+	if len(guards) == 0 && !misreads {
+		return set
+	}
+	return &rejectingSet{ChunkSeriesSet: set, guards: guards, misreads: misreads}
 }
 
 type rejectingSet struct {
 	storage.ChunkSeriesSet
 
-	current storage.ChunkSeries
-	found   bool
+	guards   []func() Guard
+	misreads bool
+	current  storage.ChunkSeries
+	err      error
 }
 
 func (s *rejectingSet) Next() bool {
-	if s.found || !s.ChunkSeriesSet.Next() {
+	if s.err != nil || !s.ChunkSeriesSet.Next() {
 		return false
 	}
 	s.current = s.ChunkSeriesSet.At()
-	s.found = Is(s.current.Labels())
-	return !s.found
+	if lset := s.current.Labels(); Is(lset) {
+		s.err = s.check(lset)
+	}
+	return s.err == nil
+}
+
+func (s *rejectingSet) check(deltas labels.Labels) error {
+	for _, guard := range s.guards {
+		if err := guard().Check(deltas); err != nil {
+			return err
+		}
+	}
+	if s.misreads {
+		return ErrFound
+	}
+	return nil
 }
 
 func (s *rejectingSet) At() storage.ChunkSeries { return s.current }
 
 func (s *rejectingSet) Err() error {
-	if s.found {
-		return ErrFound
+	if s.err != nil {
+		return s.err
 	}
 	return s.ChunkSeriesSet.Err()
 }

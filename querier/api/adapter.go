@@ -9,9 +9,11 @@ import (
 	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/promql"
+	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/util/annotations"
 
+	"github.com/duramendb/duramen/internal/delta"
 	"github.com/duramendb/duramen/querier/engine"
 	"github.com/duramendb/duramen/querier/metricusage"
 )
@@ -44,7 +46,11 @@ func (a adapter) query(ctx context.Context) *engine.Query {
 func (a adapter) NewInstantQuery(
 	ctx context.Context, _ storage.Queryable, opts promql.QueryOpts, qs string, ts time.Time,
 ) (promql.Query, error) {
-	return a.query(ctx).NewInstantQuery(ctx, opts, qs, ts)
+	query, err := a.query(ctx).NewInstantQuery(ctx, opts, qs, ts)
+	if err != nil {
+		return nil, err
+	}
+	return guardedQuery{query}, nil
 }
 
 func (a adapter) NewRangeQuery(
@@ -56,7 +62,17 @@ func (a adapter) NewRangeQuery(
 	if err != nil {
 		return nil, err
 	}
-	return &bufferedQuery{Query: query, seriesLimit: state.SeriesLimit(), pool: a.buffers}, nil
+	return &bufferedQuery{Query: guardedQuery{query}, seriesLimit: state.SeriesLimit(), pool: a.buffers}, nil
+}
+
+// guardedQuery applies a delta.Guard to the selectors that Prometheus' engine reads.
+type guardedQuery struct{ promql.Query }
+
+func (q guardedQuery) Exec(ctx context.Context) *promql.Result {
+	if s, ok := q.Statement().(*parser.EvalStmt); ok {
+		ctx = delta.ForQuery(s.Expr).Context(ctx)
+	}
+	return q.Query.Exec(ctx)
 }
 
 func (a adapter) Querier(mint, maxt int64) (storage.Querier, error) {

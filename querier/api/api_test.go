@@ -15,6 +15,7 @@ import (
 
 	"github.com/prometheus/prometheus/model/exemplar"
 	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/tsdb"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
@@ -128,8 +129,12 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // newEmptyAPI returns an API over an empty TSDB. The tests of package querier cover APIs with data.
 func newEmptyAPI(t *testing.T) *API {
 	t.Helper()
+	return newAPIOver(querytest.OpenDB(t))
+}
+
+func newAPIOver(db *tsdb.DB) *API {
 	log, limits := slog.New(slog.DiscardHandler), tenant.StaticLimits(tenant.Values{})
-	recent, manifests := &querytest.TSDBRecent{DB: querytest.OpenDB(t)},
+	recent, manifests := &querytest.TSDBRecent{DB: db},
 		&querytest.Manifests{Latest: &manifest.Manifest{Version: 1}}
 	store := tiered.New(tiered.Options{}, recent, querytest.BrokenStore{}, manifests, limits, querytest.Now, log, nil)
 	cfg := engine.Config{

@@ -19,6 +19,7 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 
 	"github.com/duramendb/duramen/chunkstore/rollup"
+	"github.com/duramendb/duramen/internal/delta"
 	"github.com/duramendb/duramen/querier/eval/array"
 	"github.com/duramendb/duramen/querier/eval/leaf"
 )
@@ -72,6 +73,10 @@ func NewPlan(s *parser.EvalStmt, subqueryStep time.Duration) *Plan {
 	p := planner{lookback: s.LookbackDelta.Milliseconds(), subqueryStep: subqueryStep.Milliseconds()}
 	root := p.plan(&s.Expr, gridOf(s), false)
 	leaf.ShareReads(p.leaves)
+	guard := delta.ForQuery(s.Expr) // The context of the query does not reach a piece in another process.
+	for _, l := range p.leaves {
+		l.DeltaGuard = guard
+	}
 	return &Plan{root: root, leaves: p.leaves}
 }
 
@@ -154,7 +159,7 @@ func (p *planner) planOperator(n *node, inSubquery bool) {
 		n.operator, n.histograms = planAggregation(e), array.IsAggregation(e.Op)
 		n.sparse = array.IsAggregation(e.Op)
 	case *parser.Call:
-		if needsDropFlags(e) || mayMisreadDeltas(e) {
+		if needsDropFlags(e) {
 			return
 		}
 		n.operator, n.histograms = planCall(e, g)

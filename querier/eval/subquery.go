@@ -12,7 +12,6 @@ import (
 	"github.com/prometheus/prometheus/schema"
 	"github.com/prometheus/prometheus/util/annotations"
 
-	"github.com/duramendb/duramen/internal/delta"
 	"github.com/duramendb/duramen/querier/eval/array"
 	"github.com/duramendb/duramen/querier/eval/leaf"
 )
@@ -276,17 +275,4 @@ func (c *subqueryCall) finishLabels(e *evaluation, m *array.Matrix) (*array.Matr
 		return nil, duplicateError()
 	}
 	return m, err
-}
-
-// mayMisreadDeltas reports whether e is a counter function over a subquery of a plain selector. The engine must
-// evaluate that selector, because only its select hints name the function, so that storage can reject deltas.
-func mayMisreadDeltas(e *parser.Call) bool {
-	if !delta.Misreads(e.Func.Name) {
-		return false
-	}
-	subquery, ok := (*array.Unwrap(&e.Args[0])).(*parser.SubqueryExpr)
-	if ok {
-		_, ok = (*array.Unwrap(&subquery.Expr)).(*parser.VectorSelector)
-	}
-	return ok
 }

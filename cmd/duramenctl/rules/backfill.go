@@ -28,6 +28,7 @@ import (
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/cmd/duramenctl/rulefile"
 	"github.com/duramendb/duramen/cmd/duramenctl/target"
+	"github.com/duramendb/duramen/internal/delta"
 	"github.com/duramendb/duramen/internal/incomplete"
 	"github.com/duramendb/duramen/internal/settings/duration"
 	"github.com/duramendb/duramen/ruler"
@@ -249,6 +250,9 @@ func (p *backfiller) check(readsOwner bool) (err error) {
 func (p *backfiller) fill(
 	ctx context.Context, b *target.Bucket, r *rules.Group, begin, end time.Time, wait time.Duration,
 ) (err error) {
+	if err := p.checkDeltas(ctx, r.Rules()[0].Query(), begin, end); err != nil {
+		return err
+	}
 	dir, err := os.MkdirTemp("", "duramenctl-rules-")
 	if err != nil {
 		return err
@@ -275,6 +279,24 @@ func (p *backfiller) fill(
 		return err
 	}
 	return backfill.Upload(ctx, b, p.server, wait, dir)
+}
+
+// checkDeltas returns an error if a ruler would refuse to record expr. The server cannot recognize the queries of
+// a backfill as those of a recording rule.
+func (p *backfiller) checkDeltas(ctx context.Context, expr parser.Expr, begin, end time.Time) error {
+	guard := delta.ForRecordingRule(expr)
+	if len(guard) == 0 {
+		return nil
+	}
+	var found struct{ Data []labels.Labels }
+	err := p.sources.RequestJSON(ctx, "/prometheus/api/v1/series", url.Values{
+		"match[]": guard.Selectors(), "limit": {"1"},
+		"start": {begin.Format(time.RFC3339Nano)}, "end": {end.Format(time.RFC3339Nano)},
+	}, &found)
+	if err != nil || len(found.Data) == 0 {
+		return err
+	}
+	return guard.Check(found.Data[0])
 }
 
 // evaluate runs all evaluations of rule group r whose output samples have timestamps between first

@@ -117,7 +117,10 @@ func (l *Leaf) read(ctx context.Context, source Source) ([]*result, error) {
 
 	var set storage.ChunkSeriesSet
 	set, e.from = source.Select(l.Windows(), l.selector.LabelMatchers)
-	if err := e.run(ctx, set); err != nil {
+	switch err := e.run(ctx, delta.Reject(l.DeltaGuard.Context(ctx), set, l.name)); {
+	case errors.Is(err, delta.ErrFound): // Unlike ErrFound, a FallbackError passes between processes.
+		return nil, array.FallbackError{Reason: array.ReasonDeltas}
+	case err != nil:
 		return nil, err
 	}
 	for _, r := range e.results {
@@ -160,14 +163,10 @@ func (e *evaluation) run(ctx context.Context, set storage.ChunkSeriesSet) error 
 		}
 	}()
 	lister := samplemerge.Lister{Cost: e.cost, RejectStartTimestamps: samplemerge.DependsOnStartTimestamps(e.leaf.name)}
-	misreadsDeltas := delta.Misreads(e.leaf.name)
 	b := e.buffers.getBatch()
 	for set.Next() {
 		s, first := set.At(), len(b.runs)
 		lset := s.Labels()
-		if misreadsDeltas && delta.Is(lset) {
-			return array.FallbackError{Reason: array.ReasonDeltas}
-		}
 		var err error
 		if b.runs, err = lister.Append(b.runs, s); err != nil {
 			if errors.Is(err, samplemerge.ErrStartTimestamps) {

@@ -22,6 +22,7 @@ import (
 	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/promql/parser"
 
+	"github.com/duramendb/duramen/internal/delta"
 	"github.com/duramendb/duramen/internal/samplemerge"
 	"github.com/duramendb/duramen/querier/eval/array"
 )
@@ -31,6 +32,9 @@ import (
 // Prometheus' engine does.
 type Leaf struct {
 	reading
+	// DeltaGuard is the guard of the whole statement. It may be set before the evaluation.
+	DeltaGuard delta.Guard
+
 	selector *parser.VectorSelector
 
 	call      *parser.Call // nil for a plain selector

@@ -79,8 +79,7 @@ type Attempt struct {
 	// IgnoresStartTimestamps is true for a PromQL evaluation without start timestamps. If a function depends on
 	// them, a series from Select that has any then fails with samplemerge.ErrStartTimestamps.
 	IgnoresStartTimestamps bool
-	// RejectsDeltas is true for a PromQL evaluation. If a function would misread deltas, Select then fails with
-	// delta.ErrFound.
+	// RejectsDeltas is true for a PromQL evaluation. Select then applies delta.Reject.
 	RejectsDeltas bool
 	Rollups       RollupUse
 	// Gaps collects the warnings about samples that may be missing from the reads of the attempt.

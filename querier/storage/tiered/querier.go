@@ -420,8 +420,8 @@ func (q *Querier) selectSamples(
 	mint, maxt := max(q.mint, whole.Start), min(q.maxt, whole.End)
 	set := q.selectBoth(ctx, sorted, &whole, nil, matchers, q.accountant.HoldSeries)
 	mint = max(mint, q.tiers.retentionStart)
-	if a := q.attempt; a != nil && a.RejectsDeltas && delta.Misreads(whole.Func) {
-		set = delta.Reject(set)
+	if a := q.attempt; a != nil && a.RejectsDeltas {
+		set = delta.Reject(ctx, set, whole.Func)
 	}
 	if a := q.attempt; a != nil && a.IgnoresStartTimestamps && samplemerge.DependsOnStartTimestamps(whole.Func) {
 		return samplemerge.SampleSetWithoutStartTimestamps(set, mint, maxt, readcost.Of(ctx))

@@ -163,6 +163,7 @@ func TestRulesBackfill(t *testing.T) {
 				room, i*(room+1), begin.Add(time.Duration(i)*time.Minute).Unix())
 		}
 	}
+	fmt.Fprintf(&text, "events{__temporality__=\"delta\"} 1 %d\n", begin.Add(time.Minute).Unix())
 	text.WriteString("# EOF\n")
 	source, blocks, file := filepath.Join(dir, "source.txt"), filepath.Join(dir,
 		"blocks"), filepath.Join(dir, "rooms.yml")
@@ -185,6 +186,7 @@ func TestRulesBackfill(t *testing.T) {
   - {record: 'temperature:count', expr: 'count(last_over_time(room:temperature[1m]))'}
   - {record: 'itself', expr: 'itself + 1 or vector(1)'}
   - {record: 'same', expr: temperature, labels: {room: all}}
+  - {record: 'events:sum', expr: 'sum(events)'}
   - {alert: Hot, expr: 'temperature:max > 100'}
 `), 0o600))
 	s = ctl(t, nil, "rules", "load", "-tenant=team-a", url, file)
@@ -199,6 +201,9 @@ func TestRulesBackfill(t *testing.T) {
 	require.Equal(t, 1, s.code)
 	require.Contains(t, s.stderr,
 		"rule itself cannot be backfilled because it reads itself from the previous evaluation")
+	s = backfill("events:sum")
+	require.Equal(t, 1, s.code)
+	require.Contains(t, s.stderr, "a recording rule repeats or skips deltas")
 	s = backfill("-to=+1h")
 	require.Equal(t, 2, s.code)
 	require.Contains(t, s.stderr, "must not be in the future")
