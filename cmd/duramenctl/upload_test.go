@@ -403,6 +403,10 @@ func newQueryServer(t *testing.T, respond func(n int) (int, string)) *queryServe
 	t.Helper()
 	s := &queryServer{}
 	s.Server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/api/v1/user_limits" {
+			_, _ = w.Write([]byte(`{"block_replica_labels":["replica"]}`))
+			return
+		}
 		_ = r.ParseForm()
 		s.form, s.tenant = r.PostForm, r.Header.Get(tenant.HeaderName)
 		s.requests++
@@ -446,6 +450,17 @@ func TestUploadWaitsUntilQueryable(t *testing.T) {
 	require.Equal(t, `{"__name__"="m","x y"="z"}[1ms]`, s.form.Get("query"))
 	_, err = parser.NewParser(parser.Options{}).ParseExpr(s.form.Get("query"))
 	require.NoError(t, err)
+}
+
+func TestUploadWaitsForReplicaWithoutItsLabel(t *testing.T) {
+	w := newUploadFixture(t)
+	w.add(longAgo, time.Minute)
+	s := newQueryServer(t, func(int) (int, string) { return 200, fullMatrix })
+	code, _, errs := runUpload(t, w.bucketFlag, "-tenant=team-a", "-external-label=replica=b", "-url="+s.URL, w.local)
+	require.Equal(t, cli.ExitOK, code, errs)
+	require.NotContains(t, s.form.Get("query"), "replica")
+	require.Contains(t, s.form.Get("query"), "[1200001ms]")
+	require.Equal(t, "1740787800.000", s.form.Get("time"))
 }
 
 func TestNotQueryableInTime(t *testing.T) {

@@ -3,22 +3,12 @@ package backfill
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"log/slog"
 	"maps"
-	"math"
-	"net/url"
 	"slices"
-	"strconv"
 	"strings"
-	"time"
 
-	"github.com/prometheus/prometheus/model/labels"
-	"github.com/prometheus/prometheus/model/value"
-	"github.com/prometheus/prometheus/tsdb"
-	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"github.com/prometheus/prometheus/tsdb/tombstones"
 
 	"github.com/duramendb/duramen/chunkstore/block"
@@ -297,7 +287,11 @@ func (u *uploader) finish(ctx context.Context) error {
 	}
 
 	if len(u.listed) > 0 && u.server.URL != "" {
-		err := u.awaitQueryable(ctx)
+		var w Waiter
+		err := w.add(ctx, u.listed, u.labels)
+		if err == nil {
+			err = w.await(ctx, u.Env, &u.server, u.wait)
+		}
 		if err != nil && !errors.Is(err, errNotQueryable) {
 			return errors.Join(append(u.problems, err)...)
 		}
@@ -306,115 +300,4 @@ func (u *uploader) finish(ctx context.Context) error {
 		}
 	}
 	return cli.CheckFailed(errors.Join(u.problems...))
-}
-
-// pollInterval is the delay between two queries for a block that is not queryable yet.
-const pollInterval = 500 * time.Millisecond
-
-// errNotQueryable means that a query succeeded but did not return an uploaded sample.
-var errNotQueryable = errors.New("not queryable yet")
-
-// awaitQueryable waits until the uploaded blocks are visible to queries. It polls the server for
-// one sample of each block, until the -wait timeout expires. It skips blocks that have only
-// stale markers.
-func (u *uploader) awaitQueryable(ctx context.Context) error {
-	now, checked := time.Now(), 0
-	for _, l := range u.listed {
-		series, at, err := findSample(ctx, l.dir)
-		if err != nil {
-			return fmt.Errorf(
-				"cannot check that block %s is queryable: failed to read a sample from its local copy: %w", l.ULID, err)
-		}
-		if series.IsEmpty() {
-			continue
-		}
-		checked++
-		for {
-			err := u.querySample(ctx, l, series, at)
-			if err == nil {
-				break
-			}
-			if ctx.Err() != nil || time.Since(now) >= u.wait {
-				return fmt.Errorf("block %s: %w", l.ULID, err)
-			}
-			select {
-			case <-ctx.Done():
-			case <-time.After(pollInterval):
-			}
-		}
-	}
-
-	_, err := fmt.Fprintf(u.Env.Stdout, "queryable now: %s returned a sample from each of %d blocks\n",
-		u.server.URL, checked)
-	return err
-}
-
-// findSample returns the labels and the timestamp of any sample of the block in dir, or empty labels if there
-// is none. It skips stale markers, because queries do not return them.
-func findSample(ctx context.Context, dir string) (series labels.Labels, at int64, err error) {
-	b, err := tsdb.OpenBlock(slog.New(slog.DiscardHandler), dir, nil, nil)
-	if err != nil {
-		return series, 0, err
-	}
-	defer func() { err = errors.Join(err, b.Close()) }()
-	q, err := tsdb.NewBlockQuerier(b, math.MinInt64, math.MaxInt64)
-	if err != nil {
-		return series, 0, err
-	}
-	defer func() { err = errors.Join(err, q.Close()) }()
-
-	set := q.Select(ctx, false, nil, labels.MustNewMatcher(labels.MatchRegexp, labels.MetricName, ".*"))
-	var it chunkenc.Iterator
-	for set.Next() {
-		it = set.At().Iterator(it)
-		for kind := it.Next(); kind != chunkenc.ValNone; kind = it.Next() {
-			var v float64
-			if kind == chunkenc.ValFloat {
-				at, v = it.At()
-			} else {
-				t, h := it.AtFloatHistogram(nil)
-				at, v = t, h.Sum
-			}
-			if lset := set.At().Labels(); !value.IsStaleNaN(v) && !lset.IsEmpty() {
-				return lset.Copy(), at, nil
-			}
-		}
-		if err := it.Err(); err != nil {
-			return series, 0, err
-		}
-	}
-	return series, 0, set.Err()
-}
-
-// querySample queries the server to check that it returns an uploaded sample. The arguments are the
-// sample's block, its series labels and its timestamp in milliseconds.
-func (u *uploader) querySample(ctx context.Context, l localBlock, series labels.Labels, at int64) error {
-	selected := labels.NewBuilder(series)
-	// Add the block's external labels to the selector. Omit a label that the series also defines,
-	// because the server may return either value.
-	for name, value := range l.externalLabels(u.labels) {
-		if selected.Set(name, value); series.Has(name) {
-			selected.Del(name)
-		}
-	}
-	var matchers []string
-	selected.Labels().Range(func(l labels.Label) {
-		matchers = append(matchers, strconv.Quote(l.Name)+"="+strconv.Quote(l.Value))
-	})
-
-	var body struct {
-		Data struct{ Result []json.RawMessage }
-	}
-	err := u.server.RequestJSON(ctx, "/prometheus/api/v1/query", url.Values{
-		"query": {"{" + strings.Join(matchers, ",") + "}[1ms]"},
-		"time":  {strconv.FormatFloat(float64(at)/1000, 'f', 3, 64)},
-	}, &body)
-	if err != nil {
-		return err
-	}
-	if len(body.Data.Result) == 0 {
-		return fmt.Errorf("%w: the server at %s returned no sample for the uploaded series %s at %s",
-			errNotQueryable, u.server.URL, series, target.FormatTime(at))
-	}
-	return nil
 }

@@ -192,13 +192,13 @@ func applyContext(f *flag.FlagSet, env Env) error {
 	if ownSecret || s.token == "" && s.PasswordFile == "" {
 		return nil
 	}
-	return rejectEmptySecret(given, env)
+	return rejectEmptySecret(f, given, env)
 }
 
 // rejectEmptySecret keeps an unset variable in a script from selecting a default secret.
-func rejectEmptySecret(given map[string]bool, env Env) error {
+func rejectEmptySecret(f *flag.FlagSet, given map[string]bool, env Env) error {
 	for _, name := range []string{"token-file", "basic-auth.password-file"} {
-		if given[name] {
+		if given[name] && f.Lookup(name).Value.String() == "" {
 			return Usagef("-%s is empty; set it to a path, or omit it", name)
 		}
 	}

@@ -68,6 +68,17 @@ func (s *Server) RegisterTenant(f *flag.FlagSet, usage string) {
 // default and the help text of -url. If value is empty, the command has a server only if a flag selects it.
 func (s *Server) RegisterURL(f *flag.FlagSet, value, usage string) {
 	s.RegisterConnection(f, value, usage)
+	s.registerContext(f)
+}
+
+// RegisterOnlyURL registers an optional -url and -context, for a command whose authentication and TLS flags
+// belong to another server.
+func (s *Server) RegisterOnlyURL(f *flag.FlagSet, usage string) {
+	f.StringVar(&s.URL, "url", "", usage)
+	s.registerContext(f)
+}
+
+func (s *Server) registerContext(f *flag.FlagSet) {
 	s.isDuramen = true
 	f.Var(&contextFlag{server: s}, "context", "Saved context to use, by `name`. See \"duramenctl context\".")
 }

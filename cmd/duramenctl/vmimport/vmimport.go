@@ -26,6 +26,7 @@ import (
 	"github.com/duramendb/duramen/cmd/duramenctl/backfill"
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/cmd/duramenctl/target"
+	"github.com/duramendb/duramen/internal/settings/duration"
 )
 
 // day is the time range of one request and of one block.
@@ -40,11 +41,12 @@ const uploadDelay = 4 * time.Hour
 
 // importer holds the flags and the state of one run of the command.
 type importer struct {
-	to                        cli.Server // has only the tenant of the flag
+	to                        cli.Server // The URL is optional.
 	bucketFlags               target.Flags
 	source                    cli.Server // The URL can also be the path of a file.
 	tenant, match, start, end string
 	force                     bool
+	wait                      time.Duration
 	bufferBytes               int // limit of the estimated memory for samples
 
 	now      time.Time
@@ -53,7 +55,8 @@ type importer struct {
 	identity string           // identifies the source and the selector
 	finished map[string]bool  // keys of the days that the manifest lists
 	stored   []manifest.Block // the blocks of the tenant before this run
-	deleted  bool             // true if the tenant has ever deleted or lost samples
+	uploaded backfill.Waiter
+	deleted  bool // true if the tenant has ever deleted or lost samples
 }
 
 // Command returns the "import" command.
@@ -71,7 +74,12 @@ func (im *importer) command() cli.Command {
 			im.source.RegisterConnection(f, "",
 				"Base URL of VictoriaMetrics, or a file with the output of its export API.")
 			im.to.RegisterTenant(f,
-				"Tenant `ID` to import the samples for. The default is \"anonymous\" if there is no other tenant.")
+				"Tenant `ID` to import the samples for. If empty, the server at -url selects it. Without a server,\n"+
+					"it is \"anonymous\" if there is no other tenant.")
+			im.to.RegisterOnlyURL(f,
+				"Base URL of a Duramen server that uses this bucket. If set, the command waits until the\nserver "+
+					"returns a sample from each day. Its token comes from DURAMENCTL_TOKEN or a context.")
+			duration.Var(f, &im.wait, "wait", time.Minute, "Maximum time to wait for the samples to become queryable.")
 			f.StringVar(&im.match, "match", "", "Series `selector` for a URL. The default selects all series.")
 			f.StringVar(&im.start, "start", "", "Start `time`, such as 2026-01-01 or -30d.")
 			f.StringVar(&im.end, "end", "now", "End `time` (exclusive).")
@@ -95,6 +103,13 @@ func (im *importer) run(ctx context.Context, env cli.Env, args []string) error {
 		return cli.Usagef("-match requires a URL in -from")
 	case start.Unix() < 0 || !start.Before(end) || end.After(im.now):
 		return cli.Usagef("-start must be between 1970 and -end, and -end must not be in the future")
+	case im.wait <= 0:
+		return cli.Usagef("-wait must be positive, got %s", im.wait)
+	}
+	if im.to.URL != "" {
+		if _, err := im.to.Client(); err != nil { // Report invalid server flags before the import starts.
+			return err
+		}
 	}
 
 	return im.bucketFlags.WithBucket(ctx, env, func(b *target.Bucket) error {
@@ -118,9 +133,14 @@ func (im *importer) run(ctx context.Context, env cli.Env, args []string) error {
 			}
 		}
 		if isURL {
-			return im.importServer(ctx, period{start.UTC(), end.UTC()})
+			err = im.importServer(ctx, period{start.UTC(), end.UTC()})
+		} else {
+			err = im.importFile(ctx, period{start.UTC(), end.UTC()})
 		}
-		return im.importFile(ctx, period{start.UTC(), end.UTC()})
+		if err != nil {
+			return err
+		}
+		return im.uploaded.Await(ctx, env, &im.to, im.wait) // A wait after each day would slow down the import.
 	})
 }
 
@@ -220,6 +240,9 @@ func (im *importer) store(ctx context.Context, export io.Reader, p period) (err 
 			im.progress.Clear()
 			im.warnOverlap(d)
 			err = backfill.Upload(ctx, im.bucket, &cli.Server{Tenant: im.tenant}, 0, dir)
+			if err == nil && im.to.URL != "" {
+				err = im.uploaded.Add(ctx, dir)
+			}
 		}
 		if err != nil {
 			return err

@@ -372,3 +372,27 @@ func TestServerIdentityIsStable(t *testing.T) {
 	require.Equal(t, `{"source" "http://vm" "" "" "token" "" "" "" "" ""} "up"`,
 		serverIdentity(cli.Server{URLFlag: "source", URL: "http://vm", TokenFile: "token"}, "up"))
 }
+
+func TestImportWaitsUntilQueryable(t *testing.T) {
+	f := newFixture(t)
+	var requests, visibleFrom atomic.Int64
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		result := ""
+		if r.Header.Get("Authorization") == "" && requests.Add(1) >= visibleFrom.Load() {
+			result = "{}"
+		}
+		fmt.Fprintf(w, `{"data":{"result":[%s]}}`, result)
+	}))
+	defer server.Close()
+	token := filepath.Join(t.TempDir(), "token") // Duramen must not receive the token of VictoriaMetrics.
+	require.NoError(t, os.WriteFile(token, []byte("secret"), 0o600))
+	export := fmt.Sprintf(`{"metric":{"__name__":"m"},"values":[1,2],"timestamps":[%d,%d]}`, march1, march1+dayMillis)
+	args := []string{"-from=" + f.file(export+"\n"), "-tenant=anonymous", "-url=" + server.URL, "-token-file=" + token}
+
+	visibleFrom.Store(2)
+	require.Contains(t, f.run(cli.ExitOK, args...), "returned a sample from each of 2 blocks")
+	require.EqualValues(t, 3, requests.Load())
+
+	visibleFrom.Store(math.MaxInt64)
+	require.Contains(t, f.run(cli.ExitCheckFailed, append(args, "-force", "-wait=1ms")...), "not queryable yet")
+}
