@@ -38,6 +38,8 @@ type userLimits struct {
 
 	// RetentionRules is the number of rules in retention_by_selector.
 	RetentionRules int `json:"retention_by_selector_rules,omitempty"`
+	// BlockReplicaLabels includes ha_replica_label.
+	BlockReplicaLabels []string `json:"block_replica_labels,omitempty"`
 }
 
 // ServeUserLimits serves GET /api/v1/user_limits. It returns the limits of the request's tenant.
@@ -75,6 +77,7 @@ func (a *API) ServeUserLimits(w http.ResponseWriter, r *http.Request) {
 		MaxQueryLengthSeconds:       int64(v.MaxQueryLength.Seconds()),
 		RuleQueryOffsetSeconds:      int64(v.RuleQueryOffset.Seconds()),
 
-		RetentionRules: max(0, len(a.proc.Limits.RetentionRules(id).List())-1),
+		RetentionRules:     max(0, len(a.proc.Limits.RetentionRules(id).List())-1),
+		BlockReplicaLabels: a.proc.Limits.BlockLabels(id).Replica,
 	})
 }

@@ -89,6 +89,7 @@ type tenantLimits struct {
 	metricRelabeling  []*relabel.Config
 	ruleSourceTenants Patterns
 	otlp              OTLPSettings
+	blockLabels       BlockLabels
 }
 
 // newTenantLimits prepares one tenant's limits for use by parsing the settings that v holds as
@@ -97,6 +98,7 @@ func newTenantLimits(v Values, epoch uint64) *tenantLimits {
 	t := &tenantLimits{Values: v, epoch: epoch}
 	t.ruleSourceTenants, _ = v.RuleSourceTenants.parse()
 	t.otlp, _ = v.parseOTLP()
+	t.blockLabels, _ = v.parseBlockLabels()
 	t.externalLabels, _ = v.ExternalLabels.parse()
 	t.alertRelabeling, _ = v.AlertRelabelConfigs.parse()
 	t.blockedQueries, _ = v.BlockedQueries.parse()

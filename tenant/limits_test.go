@@ -245,6 +245,8 @@ func TestValidateChecksEveryField(t *testing.T) {
 		OTLPDropResourceAttributes:    "[{}]",
 		OTLPPromoteResourceAttributes: "[{}]",
 		RetentionBySelector:           "[{}]",
+		BlockReplicaLabels:            "[{}]",
+		BlockSourceLabels:             "[{}]",
 		InfluxDBLabel:                 "__name__",
 		InfluxDatabases:               "[a, b]",
 		BlockedQueries:                "[{}]",

@@ -81,6 +81,9 @@ type Values struct {
 	HAFailoverTimeout time.Duration `yaml:"ha_failover_timeout"`
 	MaxHAClusters     int           `yaml:"max_ha_clusters"`
 
+	BlockReplicaLabels NameList `yaml:"block_replica_labels"`
+	BlockSourceLabels  NameList `yaml:"block_source_labels"`
+
 	MaxFetchedSeriesPerQuery     int           `yaml:"max_fetched_series_per_query"`
 	MaxFetchedChunkBytesPerQuery int64         `yaml:"max_fetched_chunk_bytes_per_query"`
 	MaxTenantsPerQuery           int           `yaml:"max_tenants_per_query"`
@@ -200,6 +203,7 @@ func (v *Values) RegisterFlags(f *flag.FlagSet) {
 		"Time after its last push at which a group of the Pushgateway API expires. Its series then end. 0 means that "+
 			"groups never expire.")
 	v.registerHAFlags(f)
+	v.registerBlockLabelFlags(f)
 	v.registerQueryFlags(f)
 	v.registerRuleFlags(f)
 }
@@ -363,7 +367,8 @@ func (v *Values) Validate() error {
 		"must be positive, such as 1m, or 0s for no offset")
 	rejectIf(!utf8.ValidString(v.UsageLabel), "usage_label", strconv.Quote(v.UsageLabel), "must be valid UTF-8")
 
-	errs = append(errs, v.validateHA())
+	_, blockLabelsErr := v.parseBlockLabels()
+	errs = append(errs, v.validateHA(), blockLabelsErr)
 	if _, err := v.parseOTLP(); err != nil {
 		errs = append(errs, err)
 	}

@@ -42,5 +42,10 @@ type withoutSet struct {
 }
 
 func (s *withoutSet) At() storage.ChunkSeries {
-	return &chunkSeries{s.ChunkSeriesSet.At(), s.intervals}
+	return SeriesWithout(s.ChunkSeriesSet.At(), s.intervals)
+}
+
+// SeriesWithout returns a view of s without the samples in the sorted intervals.
+func SeriesWithout(s storage.ChunkSeries, intervals tombstones.Intervals) storage.ChunkSeries {
+	return &chunkSeries{s, intervals}
 }

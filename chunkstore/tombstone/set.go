@@ -37,6 +37,7 @@ type Set struct {
 	names   []string // The label names in byValue.
 	// unindexed holds the indexes of the selectors that are not in byValue.
 	unindexed []int
+	stored    labels.Labels // See WithStoredLabels.
 }
 
 // selector is a parsed series selector from a request to delete series.
@@ -195,9 +196,25 @@ func equal(a, b []*labels.Matcher) bool {
 	})
 }
 
+// WithStoredLabels returns a set for series from which a query has removed the given labels. Its methods Intervals
+// and FilterChunks match the series with these labels. Sets that are derived from the result may not.
+func (s *Set) WithStoredLabels(stored labels.Labels) *Set {
+	if s == nil {
+		return nil
+	}
+	out := *s
+	out.stored = stored
+	return &out
+}
+
 // Intervals returns the hidden time ranges of the series lset. The intervals are inclusive, sorted
 // and disjoint.
 func (s *Set) Intervals(lset labels.Labels) (out tombstones.Intervals) {
+	if s != nil && !s.stored.IsEmpty() {
+		b := labels.NewBuilder(lset)
+		s.stored.Range(func(l labels.Label) { b.Set(l.Name, l.Value) })
+		lset = b.Labels()
+	}
 	if start := s.RetentionStart(lset); start != math.MinInt64 {
 		out = tombstones.Intervals{{Mint: math.MinInt64, Maxt: start - 1}}
 	}

@@ -14,9 +14,17 @@ func Sets(sets []storage.ChunkSeriesSet, limit int) storage.ChunkSeriesSet {
 	if len(sets) == 1 && limit == 0 {
 		return sets[0]
 	}
-	m := &mergedSets{sets: sets, limit: limit}
-	for _, s := range sets {
-		m.at = append(m.at, &setCursor{set: s})
+	return SetsFunc(sets, limit, nil)
+}
+
+// SetsFunc is like Sets, but calls merge for each label set, unless merge is nil. It passes the series in the order of
+// their sets.
+func SetsFunc(
+	sets []storage.ChunkSeriesSet, limit int, merge storage.VerticalChunkSeriesMergeFunc,
+) storage.ChunkSeriesSet {
+	m := &mergedSets{sets: sets, limit: limit, merge: merge}
+	for i, s := range sets {
+		m.at = append(m.at, &setCursor{set: s, index: i})
 	}
 	return m
 }
@@ -28,6 +36,7 @@ type mergedSets struct {
 	at       []*setCursor // Sets positioned at the current series.
 	ahead    []*setCursor // Sets positioned at later series, in descending label order.
 	current  storage.ChunkSeries
+	merge    storage.VerticalChunkSeriesMergeFunc
 	limit    int
 	returned int
 	err      error
@@ -37,6 +46,7 @@ type mergedSets struct {
 // positioned.
 type setCursor struct {
 	set    storage.ChunkSeriesSet
+	index  int // Position in mergedSets.sets.
 	series storage.ChunkSeries
 	labels labels.Labels
 }
@@ -69,14 +79,25 @@ func (m *mergedSets) Next() bool {
 	m.ahead = m.ahead[:first]
 
 	m.returned++
-	if m.current = m.at[0].series; len(m.at) > 1 {
-		sources := make([]storage.ChunkSeries, len(m.at))
-		for i, s := range m.at {
-			sources[i] = s.series
-		}
-		m.current = ChunkSeries(sources...)
+	switch {
+	case m.merge != nil:
+		slices.SortFunc(m.at, func(a, b *setCursor) int { return a.index - b.index })
+		m.current = m.merge(m.sources()...)
+	case len(m.at) > 1:
+		m.current = ChunkSeries(m.sources()...)
+	default:
+		m.current = m.at[0].series
 	}
 	return true
+}
+
+// sources returns the copies of the current series.
+func (m *mergedSets) sources() []storage.ChunkSeries {
+	sources := make([]storage.ChunkSeries, len(m.at))
+	for i, s := range m.at {
+		sources[i] = s.series
+	}
+	return sources
 }
 
 // add inserts a series set into the sorted list of sets that are waiting to be merged. The list is

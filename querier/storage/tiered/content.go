@@ -37,8 +37,13 @@ const maxIntervals = 4096
 func (q *Querier) Content() resultcache.Content {
 	from, parts := max(q.mint, q.tiers.retentionStart), []resultcache.Part(nil)
 	add := func(mint, maxt int64, id uint64) {
+		mint, maxt = widen(mint, maxt, q.tiers.margin())
 		parts = append(parts,
 			resultcache.Part{Times: resultcache.Times{Mint: max(mint, from), Maxt: min(maxt, q.maxt)}, ID: id})
+	}
+
+	if len(q.tiers.replicas) > 0 {
+		add(from, q.maxt, replicaLabelsID(q.tiers.classes))
 	}
 
 	// Blocks are identified by their ULIDs, so a compaction changes the fingerprint. This is
@@ -66,7 +71,8 @@ func (q *Querier) Content() resultcache.Content {
 	}
 
 	// Do not stop at the current time, because the clocks of ingesters may be ahead.
-	last := ingesterapi.StoredInterval(q.maxt)
+	_, maxt := widen(q.mint, q.maxt, q.tiers.margin())
+	last := ingesterapi.StoredInterval(maxt)
 	// Ingester data is identified by the number of writes per time interval. Every read quorum
 	// contains an ingester that acknowledged each write, so there is no new sample if all counts of
 	// one quorum are unchanged.

@@ -23,7 +23,7 @@ type Pin struct {
 	// Zones are the ingester zones against which a cached result is validated. They are sorted.
 	Zones []string `json:"zones,omitempty"`
 	// RetentionTime is the time from which retention periods are measured, and Borders identifies the
-	// resulting retention borders.
+	// resulting retention borders and the replica labels.
 	RetentionTime int64    `json:"retention_time"`
 	Borders       []uint64 `json:"borders"`
 }
@@ -36,12 +36,13 @@ type Piece struct {
 }
 
 // AcceptPiece must be called before p is read. It returns an errkind.Unavailable error if this process has other
-// retention settings than the process that made the pins.
+// retention settings or replica labels than the process that made the pins.
 func (s *Storage) AcceptPiece(p Piece) error {
 	for id, pin := range p.Pins {
 		if !slices.Equal(pin.Borders, s.borders(id, pin.RetentionTime)) {
 			return errkind.New(errkind.Unavailable,
-				"the retention settings of tenant %s differ from those with which the query started", id)
+				"the replica labels or the retention settings of tenant %s differ from those with which the query "+
+					"started", id)
 		}
 		s.manifests.source.NoteVersion(id, pin.Version)
 	}
@@ -54,7 +55,7 @@ func (s *Storage) borders(tenantID string, retentionTime int64) []uint64 {
 	for _, stage := range s.limits.RetentionRules(tenantID).Stages() {
 		borders = append(borders, uint64(retentionTime-stage.AgeMillis), stage.ID)
 	}
-	return borders
+	return append(borders, replicaLabelsID(s.limits.BlockLabels(tenantID)))
 }
 
 // checkPin compares a new plan with the pin of q, if there is one. A plan that differs is still complete, but

@@ -19,6 +19,7 @@ import (
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/internal/settings/duration"
 	"github.com/duramendb/duramen/internal/tracing"
+	"github.com/duramendb/duramen/querier/storage/gapfill"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -38,6 +39,12 @@ type plan struct {
 	// store is not queried.
 	blocks    []manifest.Block
 	storeMaxt int64
+	// classes is the tenant's classification of external labels.
+	classes tenant.BlockLabels
+	// replicas holds the blocks of each HA replica, in the order of preference. If there is a replica,
+	// unreplicated holds the other blocks, and the plan covers a margin around the query's time range.
+	replicas     [][]reader.Part
+	unreplicated []reader.Part
 	// deletions are the series deletions and retention rules that affect [mint, maxt]. The Store applies
 	// them to blocks itself, and the ingesters apply the deletions in view.
 	deletions *tombstone.Set
@@ -137,8 +144,16 @@ func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tier
 	if out.plan, err = s.plan(ctx, tenantID, cut, mint, maxt, since); err != nil {
 		return out, err
 	}
+	out.classes = s.limits.BlockLabels(tenantID)
+	replicated := out.hasReplicas(mint, maxt)
+	if replicated {
+		mint, maxt = widen(mint, maxt, gapfill.Reach)
+	}
 	if out.deletions, err = s.hidden(tenantID, out.manifest, out.retentionTime, mint, maxt); err != nil {
 		return out, err
+	}
+	if replicated {
+		out.includeReplicas(mint, maxt)
 	}
 
 	out.view.Deletions = out.deletions.Encode()

@@ -361,10 +361,29 @@ func (q *Querier) selectBoth(
 		return &checkedSet{}
 	}
 
-	if w != nil || ListsSeries(hints) {
-		from = q.withRollups(from, max(wanted.Start, q.mint), wanted.End, w, matchers)
+	mint, lists := max(wanted.Start, q.mint), ListsSeries(hints)
+	if !lists {
+		if err := from.checkUndeclaredReplicas(q.tenantID, mint, min(wanted.End, q.maxt), matchers); err != nil {
+			return storage.ErrChunkSeriesSet(err)
+		}
+	}
+	if w != nil || lists {
+		from = q.withRollups(from, mint, wanted.End, w, matchers)
 	}
 
+	var set storage.ChunkSeriesSet
+	if len(from.replicas) > 0 && !lists {
+		set = q.selectReplicas(ctx, from, wanted, matchers)
+	} else {
+		set = q.selectTiers(ctx, from, sorted, wanted, matchers)
+	}
+	return &checkedSet{ChunkSeriesSet: set, ctx: ctx, check: count, warnings: from.warnings, querier: q}
+}
+
+// selectTiers returns the union of the series of the ingesters and of from.store.
+func (q *Querier) selectTiers(
+	ctx context.Context, from tiers, sorted bool, wanted storage.SelectHints, matchers []*labels.Matcher,
+) storage.ChunkSeriesSet {
 	spans := q.startSelects(ctx, from.both, matchers)
 	merged, store := readBoth(ctx, from, func(of tier, querier storage.ChunkQuerier) storage.ChunkSeriesSet {
 		hints := wanted
@@ -384,7 +403,7 @@ func (q *Querier) selectBoth(
 		store = &trimmedSet{store, math.MinInt64, from.storeMaxt}
 		merged = samplemerge.Sets([]storage.ChunkSeriesSet{merged, store}, wanted.Limit)
 	}
-	return &checkedSet{ChunkSeriesSet: merged, ctx: ctx, check: count, warnings: from.warnings, querier: q}
+	return merged
 }
 
 // Select implements storage.Querier. If ListsSeries(hints) is true, Select reads all series before

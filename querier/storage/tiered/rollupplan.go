@@ -20,6 +20,7 @@ const (
 	rawLateData  = "late data"
 	rawRetention = "retention"
 	rawDeletion  = "deletion"
+	rawReplicas  = "replicas"
 	// RawValues means that an earlier attempt of the query needed samples that a rollup omits.
 	RawValues = "values"
 	// RawUnreadable means that an earlier attempt of the query failed to read a rollup.

@@ -97,6 +97,8 @@ func (q *Querier) withRollups(from tiers, mint, maxt int64, w *rollup.Windows, m
 	switch {
 	case q.storage.limits.RollupInterval(q.tenantID) == 0:
 		p.record(rollup.DayOf(p.mint), p.lastDay, rawDisabled)
+	case len(from.replicas) > 0: // A rollup summarizes each replica separately.
+		p.record(rollup.DayOf(p.mint), p.lastDay, rawReplicas)
 	case w == nil:
 		p.planList()
 	default:

@@ -121,6 +121,8 @@ type Manifests interface {
 type Limits interface {
 	// AllowIncompleteReads reports whether a read that cannot return warnings succeeds despite a gap.
 	AllowIncompleteReads(tenantID string) bool
+	// BlockLabels classifies the external labels of imported blocks.
+	BlockLabels(tenantID string) tenant.BlockLabels
 	// RollupInterval is 0 if queries must not read rollups.
 	RollupInterval(tenantID string) time.Duration
 	// MaxQueryLength is the longest time range that one selector may read.

@@ -61,6 +61,9 @@ func TestOpenThanosReceive(t *testing.T) {
 	require.Len(t, querySeries(t, got, `{tenant_id="team-a"}`, begin, begin+querySpan), len(sources()))
 }
 
+// replicasAsSources corresponds to a Thanos without --query.replica-label.
+const replicasAsSources = "-limits.block-source-labels=replica"
+
 // TestOpenThanosSidecar opens a bucket whose root contains the blocks that the Thanos sidecars of
 // two Prometheus replicas uploaded. The replicas are not deduplicated, as in a Thanos without a
 // configured replica label.
@@ -84,7 +87,7 @@ func TestOpenThanosSidecar(t *testing.T) {
 	want := startThanosReader(t, dir, bucket, "")
 	record(t, "thanos-sidecar", bucket, want)
 	got := openWithDuramen(t, filepath.Join(dir, "duramen"), bucket, "anonymous", 2*len(sources()),
-		"-bucket.root-tenant=anonymous")
+		"-bucket.root-tenant=anonymous", replicasAsSources)
 	n := requireSame(t, want, got, begin, begin+querySpan)
 	require.Equal(t, 2*len(sources()), n)
 	require.NotContains(t,
