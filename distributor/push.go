@@ -304,21 +304,14 @@ func (r *request) pushBatch(
 	res.Reset()
 	b.InOrderOnly = r.fromRules
 	b.HasOrigins = r.Batch.HasOrigins
-	if err := r.d.pusher.Push(ctx, r.tenant.id, b, res); err != nil {
-		// The client did not cancel the request. Clients do not retry on the status of a
-		// cancellation.
-		if errkind.Of(err) == errkind.Canceled && ctx.Err() == nil {
-			return errkind.Wrap(errkind.Unavailable, err)
-		}
-		return err
+	var err error
+	if len(b.Floats)+len(b.Histograms) > partSamples {
+		err = pushInParts(ctx, r.pushChecked, b, res)
+	} else {
+		err = r.pushChecked(ctx, b, res)
 	}
-
-	if err := res.Check(b); err != nil {
-		r.d.metrics.unaccounted.Inc()
-		r.d.log.ErrorContext(ctx, "push result does not account for every sample", "tenant", r.tenant.id,
-			"floats", len(b.Floats), "stored", res.Floats, "histograms", len(b.Histograms),
-			"stored_histograms", res.Histograms, "rejections", len(res.Rejected))
-		return errkind.Wrap(errkind.Internal, err)
+	if err != nil {
+		return err
 	}
 
 	series := func(j int) int {
@@ -341,6 +334,27 @@ func (r *request) pushBatch(
 		r.warnAbout(series(w.Series), w.Reason)
 	}
 	r.cacheRefs(b, res, series)
+	return nil
+}
+
+// pushChecked passes b to the Pusher, and verifies that the result accounts for every sample.
+func (r *request) pushChecked(ctx context.Context, b *ingesterapi.Batch, res *ingesterapi.PushResult) error {
+	if err := r.d.pusher.Push(ctx, r.tenant.id, b, res); err != nil {
+		// The client did not cancel the request. Clients do not retry on the status of a
+		// cancellation.
+		if errkind.Of(err) == errkind.Canceled && ctx.Err() == nil {
+			return errkind.Wrap(errkind.Unavailable, err)
+		}
+		return err
+	}
+
+	if err := res.Check(b); err != nil {
+		r.d.metrics.unaccounted.Inc()
+		r.d.log.ErrorContext(ctx, "push result does not account for every sample", "tenant", r.tenant.id,
+			"floats", len(b.Floats), "stored", res.Floats, "histograms", len(b.Histograms),
+			"stored_histograms", res.Histograms, "rejections", len(res.Rejected))
+		return errkind.Wrap(errkind.Internal, err)
+	}
 	return nil
 }
 

@@ -35,6 +35,9 @@ const (
 // If the body is malformed or needs too much memory, Decode1 returns an error and leaves r
 // partially filled.
 func Decode1(r *Request) error {
+	if err := r.reserveFloats(1, requestTypes1); err != nil {
+		return err
+	}
 	b := r.Buf
 	for i := 0; i < len(b); {
 		number, from, to, err := r.readMessage(b, i, requestTypes1)

@@ -39,6 +39,9 @@ const (
 // Decode2 returns an error if the body is malformed or needs too much memory. r is then partially
 // filled.
 func Decode2(r *Request) error {
+	if err := r.reserveFloats(5, requestTypes2); err != nil {
+		return err
+	}
 	b := r.Buf
 	for i := 0; i < len(b); {
 		number, from, to, err := r.readMessage(b, i, requestTypes2)
