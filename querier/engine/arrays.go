@@ -22,6 +22,9 @@ import (
 	"github.com/duramendb/duramen/querier/eval/leaf"
 )
 
+// reasonMemory is the reason of the array.FallbackError that asMemoryFallback returns.
+const reasonMemory = "memory"
+
 // evaluateArrays executes the statement s of the query. It evaluates as much as possible over arrays,
 // and lets the Prometheus engine evaluate the remainder, if there is one.
 func (r *retryingQuery) evaluateArrays(ctx context.Context, s *parser.EvalStmt, running *evaluation) *promql.Result {
@@ -38,6 +41,7 @@ func (r *retryingQuery) evaluateArrays(ctx context.Context, s *parser.EvalStmt, 
 
 	plan := eval.NewPlan(s, e.res.SubqueryStep)
 	plan.OrderSensitive, running.plan, running.querier = running.orderSensitive, plan, querier
+	plan.ObserveAnnotations = running.observeAnnotations
 	plan.MaxPadding = r.state.slot.lane.memoryClasses.large / 4
 	source := querier.withSplitting(querier.arraySource(ctx, arena), r.String(), s)
 	matrix, err := plan.Evaluate(ctx, source, e.cfg.MaxSamples)
@@ -64,6 +68,7 @@ func (r *retryingQuery) evaluateArrays(ctx context.Context, s *parser.EvalStmt, 
 
 	floats, samples := matrix.Count()
 	if samples > sampleLimit(r.state.slot.memoryLimit(), e.cfg.MaxSamples) {
+		r.resultTooLarge = r.state.slot.large
 		return &promql.Result{Err: eval.ErrTooManySamples}
 	}
 	if s.Interval == 0 {
@@ -81,7 +86,7 @@ func (r *retryingQuery) evaluateArrays(ctx context.Context, s *parser.EvalStmt, 
 // The Prometheus engine alone needs less if the series have long gaps.
 func (r *retryingQuery) asMemoryFallback(err error) error {
 	if r.useArrays && r.state.slot.large && errors.As(Cause(err), new(memoryLimitError)) {
-		return array.FallbackError{Reason: "memory"}
+		return array.FallbackError{Reason: reasonMemory}
 	}
 	return err
 }

@@ -94,6 +94,9 @@ func seriesWithGaps(t *testing.T) (*querytest.UnchangedRecent, time.Time) {
 	return &querytest.UnchangedRecent{TSDBRecent: querytest.TSDBRecent{DB: db}}, start
 }
 
+// indivisible adds no series to an expression, but prevents its evaluation in ranges of steps.
+const indivisible = " or quantile(time() * 0, none)"
+
 func TestEngineEvaluatesQueryThatExceedsMemoryAsArrays(t *testing.T) {
 	recent, start := seriesWithGaps(t)
 	cfg := testConfig()
@@ -101,7 +104,7 @@ func TestEngineEvaluatesQueryThatExceedsMemoryAsArrays(t *testing.T) {
 	e := newEngineWith(cfg, recent, querytest.BrokenStore{},
 		querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}}, noLimits)
 
-	got := queryRange(t, e, "m", start, now)
+	got := queryRange(t, e, "m"+indivisible, start, now)
 	require.NoError(t, got.Err)
 	require.Len(t, got.Value, 300)
 	require.InDelta(t, 1, testutil.ToFloat64(e.metrics.fallbacks.WithLabelValues("memory")), 0)
@@ -114,7 +117,7 @@ func TestEngineEvaluatesQueryWhoseRemainderExceedsMemory(t *testing.T) {
 	cfg.MaxConcurrent = 1
 	for cfg.MemoryBytes = 1 << 20; cfg.MemoryBytes < 5<<20; cfg.MemoryBytes += 64 << 10 {
 		e := newEngineWith(cfg, recent, &querytest.Store{TB: t}, &querytest.Manifests{}, noLimits)
-		require.NoError(t, queryRange(t, e, "m * 2 or timestamp(m)", start, now).Err, cfg.MemoryBytes)
+		require.NoError(t, queryRange(t, e, "m * 2 or timestamp(m)"+indivisible, start, now).Err, cfg.MemoryBytes)
 		fallbacks = append(fallbacks, testutil.ToFloat64(e.metrics.fallbacks.WithLabelValues("memory")))
 	}
 	require.Equal(t, []float64{1, 0}, slices.Compact(fallbacks))
@@ -126,8 +129,8 @@ func TestResultOfMemoryFallbackIsReused(t *testing.T) {
 	cfg.MemoryBytes, cfg.MaxConcurrent, cfg.ResultCacheBytes = 1<<20, 1, 8<<20
 	e := newEngineWith(cfg, recent, &querytest.Store{TB: t}, &querytest.Manifests{}, noLimits)
 
-	require.NoError(t, queryRange(t, e, "m", start, now.Add(-time.Minute)).Err)
-	got := queryRange(t, e, "m", start, now)
+	require.NoError(t, queryRange(t, e, "m"+indivisible, start, now.Add(-time.Minute)).Err)
+	got := queryRange(t, e, "m"+indivisible, start, now)
 	require.NoError(t, got.Err)
 	require.Len(t, got.Value, 300)
 	require.Positive(t, testutil.ToFloat64(e.metrics.steps.WithLabelValues(stepCached)))

@@ -54,7 +54,8 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 			"with an @ modifier. Applies only to work that cannot be canceled, "+
 			"which excludes most subqueries.")
 	f.IntVar(&c.MaxSamples, "querier.max-samples", 50_000_000,
-		"Maximum number of samples that one query may hold in memory. A query that exceeds it fails with HTTP 422.")
+		"Maximum number of samples that one query may hold in memory. A query that exceeds it fails with HTTP 422, "+
+			"unless it can be evaluated in ranges of steps.")
 	memory.FractionVar(f, &c.MemoryFraction, "querier.memory-fraction",
 		"Fraction of memory.limit_bytes that API queries may use for series and samples. Rules and the pieces of "+
 			"split queries get an additional 56% of that amount. Each query may use only part of this memory, "+

@@ -17,7 +17,7 @@ type metrics struct {
 	waitSeconds                                    prometheus.Histogram
 	missingBlocks, interruptedReads, memoryRetries prometheus.Counter // retries
 	queueFull, tooLarge, memoryAborts              prometheus.Counter
-	pressureRejections                             prometheus.Counter
+	inRanges, pressureRejections                   prometheus.Counter
 	evaluations, fallbacks, steps, days            *prometheus.CounterVec
 	resultsEvicted                                 prometheus.Counter
 }
@@ -63,6 +63,9 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		memoryRetries: counter("memory_retries",
 			"Total number of queries that exceeded the initial per-query memory limit and were retried with a "+
 				"higher limit."),
+		inRanges: counter("divided_queries",
+			"Total number of range queries that were evaluated in several ranges of steps, because all steps "+
+				"together exceeded the per-query memory limit."),
 		queueFull: counter("queue_full",
 			"Total number of queries and remote reads rejected with HTTP 429 because the tenant's queue was full "+
 				"(max_queued_queries)."),

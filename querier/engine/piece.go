@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -110,7 +111,9 @@ func (q *Query) findLeaf(ctx context.Context, r *split.Request) (_ *leaf.Leaf, e
 	if r.Step == 0 {
 		query, err = promQL.NewInstantQuery(ctx, q, opts, r.Query, time.UnixMilli(r.Start))
 	} else {
-		query, err = promQL.NewRangeQuery(ctx, q, opts, r.Query, time.UnixMilli(r.Start), time.UnixMilli(r.End), r.Step)
+		whole := cmp.Or(r.Whole, &split.Bounds{Start: r.Start, End: r.End})
+		start, end := time.UnixMilli(whole.Start), time.UnixMilli(whole.End)
+		query, err = promQL.NewRangeQuery(ctx, q, opts, r.Query, start, end, r.Step)
 	}
 	if err != nil {
 		return nil, err
@@ -118,6 +121,9 @@ func (q *Query) findLeaf(ctx context.Context, r *split.Request) (_ *leaf.Leaf, e
 	defer query.Close()
 
 	if s, ok := query.Statement().(*parser.EvalStmt); ok {
+		if r.Whole != nil {
+			s.Start, s.End = time.UnixMilli(r.Start), time.UnixMilli(r.End)
+		}
 		if l := eval.NewPlan(s, r.SubqueryStep).Leaf(r.Leaf); l != nil {
 			return l, nil
 		}

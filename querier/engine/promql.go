@@ -103,6 +103,8 @@ type retryingQuery struct {
 
 	parts         []eval.Part // how the latest attempt was evaluated
 	releaseResult func()      // frees a result that did not pass through the Prometheus engine; may be nil
+	// resultTooLarge is true if the result itself exceeds a large slot, so that ranges of steps cannot help.
+	resultTooLarge bool
 }
 
 // Close implements promql.Query.
@@ -150,35 +152,37 @@ func (r *retryingQuery) Exec(ctx context.Context) *promql.Result {
 			}
 			rewritten = true
 		}
-		if err := estimate.checkMemory(p.memoryLimit()); err != nil {
-			return err
-		}
 		a.IgnoresStartTimestamps = !r.state.startTimestamps && a.fallback != array.ReasonStartTimestamps
 		if cache := r.state.cache; cache != nil && !a.IgnoresStartTimestamps {
 			cache.incomplete = true // See withCache.
 		}
-
-		// Prepare the query again. A promql.Query keeps the series of its first execution and the
-		// limits of its engine.
-		if result != nil || p.large {
-			promQL := p.lane.small
-			if p.large {
-				promQL = p.lane.large
-			}
-			if err := r.prepareAgain(promQL[!a.IgnoresStartTimestamps]); err != nil {
-				return err
-			}
-		}
 		if a.fallback != "" {
 			r.withoutArrays(a.fallback)
 		}
-		result = r.evaluate(ctx, estimate)
-		a.usedArrays = r.useArrays
-		if result.Err != nil { // The next attempt may wait for a slot, where nothing accounts for this memory.
-			result.Value = nil
-			r.discardSeries()
+		promQL := p.lane.small[!a.IgnoresStartTimestamps]
+		if p.large {
+			promQL = p.lane.large[!a.IgnoresStartTimestamps]
 		}
-		return result.Err
+
+		selectors := len(a.Rollups.Selectors)
+		if err = estimate.checkMemory(p.memoryLimit()); err == nil {
+			// Prepare the query again. A promql.Query keeps the series of its first execution and the
+			// limits of its engine.
+			if result != nil || p.large {
+				if err := r.prepareAgain(promQL); err != nil {
+					return err
+				}
+			}
+			result = r.evaluateWhole(ctx, estimate)
+			err, a.usedArrays = result.Err, r.useArrays
+		}
+		if p.large && exceedsMemory(err) && !r.resultTooLarge {
+			a.Rollups.Selectors = a.Rollups.Selectors[:selectors]
+			if joined := r.evaluateInRanges(ctx, promQL); joined != nil {
+				result, err, a.usedArrays = joined, joined.Err, r.useArrays
+			}
+		}
+		return err
 	})
 
 	if result == nil { // The query failed before any evaluation.
@@ -198,18 +202,31 @@ func (r *retryingQuery) Exec(ctx context.Context) *promql.Result {
 
 // checkCost estimates the cost of the prepared query. It returns an error if no slot could hold the query.
 func (r *retryingQuery) checkCost() (*cost, error) {
+	e, estimate := r.state.engine, r.estimate()
+	maxSteps := int64(e.maxSamples(r.state.slot.lane))
+	if s, ok := r.Statement().(*parser.EvalStmt); ok && estimate.steps > maxSteps && e.canDivide(s) {
+		firstStep := *s
+		if firstStep.End = s.Start; estimateCost(&firstStep, e.res.SubqueryStep).steps <= maxSteps {
+			maxSteps = int64(e.cfg.MaxSamples) // The memory limit applies only to each range of steps.
+		}
+	}
+	if err := estimate.check(maxSteps); err != nil {
+		e.metrics.tooLarge.Inc()
+		return nil, err
+	}
+	estimate.stepsOf = nil // It would keep the series of a failed attempt.
+	return estimate, nil
+}
+
+// estimate returns the cost of the prepared query.
+func (r *retryingQuery) estimate() *cost {
 	e, estimate := r.state.engine, &cost{}
 	if s, ok := r.Statement().(*parser.EvalStmt); ok {
 		estimate = estimateCost(s, e.res.SubqueryStep)
 	}
-	if err := estimate.check(int64(e.maxSamples(r.state.slot.lane))); err != nil {
-		e.metrics.tooLarge.Inc()
-		return nil, err
-	}
 	estimate.visitsErr = estimate.checkVisits(e.cfg.MaxSubqueryReads)
-	estimate.selectors = nil
-	estimate.stepsOf, estimate.visitsOf = nil, nil // They would keep the series of a failed attempt.
-	return estimate, nil
+	estimate.selectors, estimate.visitsOf = nil, nil // They would keep the series of a failed attempt.
+	return estimate
 }
 
 // prepareAgain replaces the embedded query with a new query for r.text.
@@ -239,38 +256,51 @@ func (r *retryingQuery) rewriteForDeltas() (*cost, error) {
 	return r.checkCost()
 }
 
-// discardSeries frees the result and the selected series of a failed attempt.
+// discardSeries frees the result and the selected series of an evaluation.
 func (r *retryingQuery) discardSeries() {
 	r.Close()
-	r.Query = failedQuery{text: r.String(), stats: r.Stats()}
+	r.Query = closedQuery{text: r.String(), stats: r.Stats()}
 }
 
-// failedQuery replaces a closed query, whose statement refers to all series that it has selected.
-type failedQuery struct {
+// closedQuery replaces a closed query, whose statement refers to all series that it has selected.
+type closedQuery struct {
 	text  string
 	stats *stats.Statistics
 }
 
-func (failedQuery) Exec(context.Context) *promql.Result {
+func (closedQuery) Exec(context.Context) *promql.Result {
 	return &promql.Result{Err: errors.ErrUnsupported}
 }
-func (failedQuery) Close()                      {}
-func (failedQuery) Cancel()                     {}
-func (failedQuery) Statement() parser.Statement { return nil }
-func (q failedQuery) Stats() *stats.Statistics  { return q.stats }
-func (q failedQuery) String() string            { return q.text }
+func (closedQuery) Close()                      {}
+func (closedQuery) Cancel()                     {}
+func (closedQuery) Statement() parser.Statement { return nil }
+func (q closedQuery) Stats() *stats.Statistics  { return q.stats }
+func (q closedQuery) String() string            { return q.text }
+
+// evaluateWhole evaluates all steps at once.
+func (r *retryingQuery) evaluateWhole(ctx context.Context, estimate *cost) *promql.Result {
+	running, cache := &evaluation{cost: estimate}, r.state.cache
+	if s, ok := r.Statement().(*parser.EvalStmt); ok && cache != nil && !r.state.opts.NoCache {
+		running.orderSensitive = orderSensitive(s.Expr)
+	}
+	result := r.evaluate(ctx, running)
+	if result.Err != nil { // The next attempt may wait for a slot, where nothing accounts for this memory.
+		result.Value = nil
+		r.discardSeries()
+	} else if len(running.orderSensitive) > 0 {
+		cache.dependsOnRange = true
+	}
+	return result
+}
 
 // evaluate executes the query once, without retries. While the query runs, the engine monitors
 // memory usage and may abort the query.
-func (r *retryingQuery) evaluate(ctx context.Context, estimate *cost) *promql.Result {
+func (r *retryingQuery) evaluate(ctx context.Context, running *evaluation) *promql.Result {
 	ctx, span := tracing.Start(ctx, "querier.eval")
 	defer span.End()
 
 	s, isEval := r.Statement().(*parser.EvalStmt)
-	running, cache := &evaluation{cost: estimate}, r.state.cache
-	if isEval && cache != nil && !r.state.opts.NoCache {
-		running.orderSensitive = orderSensitive(s.Expr)
-	}
+	estimate, cache := running.cost, r.state.cache
 	ctx, leave := r.state.engine.guard.enter(ctx, running)
 	defer leave()
 	r.state.evaluation = running
@@ -296,15 +326,13 @@ func (r *retryingQuery) evaluate(ctx context.Context, estimate *cost) *promql.Re
 		}
 		result = r.Query.Exec(ctx)
 	}
-	if len(running.orderSensitive) > 0 && result.Err == nil {
-		cache.dependsOnRange = true
-	}
 	if aborted := (abortedError{}); errors.As(context.Cause(ctx), &aborted) && result.Err != nil {
 		result.Err = errkind.Wrap(errkind.Unprocessable, aborted)
 	}
 	recordQuerySpan(span, r.Query, result.Err)
 	if result.Err == nil {
 		result.Err = checkResponseSize(result.Value, r.state.slot.memoryLimit())
+		r.resultTooLarge = result.Err != nil && r.state.slot.large
 	}
 	if cache != nil && result.Err != nil {
 		// The limits apply to each attempt. A cached result whose usage exceeds them is never reused.

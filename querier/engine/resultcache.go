@@ -46,11 +46,11 @@ func (q *Query) withCache(whole promql.Query, part func(start, end time.Time) (p
 	s, ok := whole.Statement().(*parser.EvalStmt)
 	// The cache does not notice if a block lacks start timestamps that the ingesters had. It
 	// therefore holds only results that do not depend on them. These stay valid when the limit changes.
-	if e.results == nil || q.startTimestamps || !ok || s.Interval < time.Millisecond {
+	if e.results == nil || q.startTimestamps || !ok {
 		return whole
 	}
-	rangeOverflows := s.End.UnixMilli()-s.Start.UnixMilli() < 0
-	if rangeOverflows || !isSplittable(whole.String(), s.Expr) {
+	steps, ok := stepsOf(s)
+	if !ok || !isSplittable(whole.String(), s.Expr) {
 		return whole
 	}
 	c := estimateCost(s, e.res.SubqueryStep)
@@ -59,10 +59,10 @@ func (q *Query) withCache(whole promql.Query, part func(start, end time.Time) (p
 		return whole // The limits apply to the whole query, even if its parts would be accepted.
 	}
 
-	r := &cachedQuery{Query: whole, state: q, part: part, steps: resultcache.Steps{
-		Start: s.Start.UnixMilli(), End: s.End.UnixMilli(), Step: s.Interval.Milliseconds(),
-	}, mergeableAnnotations: onlyCall(s.Expr, "histogram_quantile") != nil}
-	r.steps.End -= (r.steps.End - r.steps.Start) % r.steps.Step
+	r := &cachedQuery{
+		Query: whole, state: q, part: part, steps: steps,
+		mergeableAnnotations: onlyCall(s.Expr, "histogram_quantile") != nil,
+	}
 	if r.steps.Count() > 1 {
 		r.sort = onlyCall(s.Expr, "sort")
 	}
@@ -152,10 +152,10 @@ func (r *cachedQuery) refresh(ctx context.Context, s *cacheInputs, old *resultca
 		return nil
 	}
 
-	n := &partialEvaluation{query: r, inputs: s, dated: dated}
+	n := &partialEvaluation{query: r, inputs: s, notes: runAnnotations{steps: r.steps, dated: dated}}
 	defer n.close()
 	for _, d := range dated {
-		d.AddTo(&n.merged, d.Maxt, r.steps)
+		d.AddTo(&n.notes.merged, d.Maxt, r.steps)
 	}
 	for _, run := range runs {
 		if !n.add(ctx, run) {
@@ -164,13 +164,13 @@ func (r *cachedQuery) refresh(ctx context.Context, s *cacheInputs, old *resultca
 	}
 	for _, note := range old.Notes {
 		// The annotation may have referred to steps that are no longer in the range.
-		if _, again := n.annotations[note]; !again {
+		if _, again := n.notes.plain[note]; !again {
 			return nil
 		}
 	}
 
 	if r.sort != nil { // A part that has only one step lacks the warning.
-		n.annotations.Add(annotations.NewSortInRangeQueryWarning(r.sort.PositionRange()))
+		n.notes.plain.Add(annotations.NewSortInRangeQueryWarning(r.sort.PositionRange()))
 	}
 
 	s.used.Add(old.Used)
@@ -180,44 +180,30 @@ func (r *cachedQuery) refresh(ctx context.Context, s *cacheInputs, old *resultca
 	}
 	r.state.engine.metrics.steps.WithLabelValues(stepEvaluated).Add(float64(evaluated))
 	r.state.engine.metrics.steps.WithLabelValues(stepCached).Add(float64(r.steps.Count() - evaluated))
-	return &promql.Result{
-		Value: r.store(s, old, matrix, n.annotations, n.dated), Warnings: n.annotations.Merge(n.merged),
-	}
+	return &promql.Result{Value: r.store(s, old, matrix, n.notes.plain, n.notes.dated), Warnings: n.notes.all()}
 }
 
 // partialEvaluation evaluates the parts of a range query that cannot be served from the result
 // cache, and collects their results.
 type partialEvaluation struct {
-	query       *cachedQuery
-	inputs      *cacheInputs
-	parts       []promql.Query // Their matrices are valid until close.
-	pieces      []resultcache.Piece
-	annotations annotations.Annotations // annotations without step times
-	dated       []resultcache.TimedAnnotation
-	merged      annotations.Annotations // annotations with step times, merged as a full evaluation would report them
+	query  *cachedQuery
+	inputs *cacheInputs
+	parts  []promql.Query // Their matrices are valid until close.
+	pieces []resultcache.Piece
+	notes  runAnnotations
 }
 
 // add evaluates the range query for the given consecutive steps, and appends the result to
 // n.pieces. It returns false if the evaluation fails.
 func (n *partialEvaluation) add(ctx context.Context, run resultcache.Steps) bool {
+	evaluateStep := func(t int64) ([]resultcache.TimedAnnotation, bool) {
+		result, found := n.evaluate(ctx, t, t)
+		return found, result != nil
+	}
 	result, found := n.evaluate(ctx, run.Start, run.End)
-	if result == nil {
+	if result == nil || !n.notes.add(run, result.Warnings, found, evaluateStep) {
 		return false
 	}
-	for _, d := range found {
-		d.AddTo(&n.merged, run.End, n.query.steps)
-		if d.NeedsFirstStep(n.query.steps, n.dated) {
-			first, again := n.evaluate(ctx, d.Mint, d.Mint)
-			if first == nil {
-				return false
-			}
-			for _, d := range again {
-				d.AddTo(&n.merged, d.Mint, n.query.steps)
-			}
-		}
-		n.dated = append(n.dated, d)
-	}
-	n.annotations.Merge(result.Warnings)
 	matrix, err := result.Matrix()
 	n.pieces = append(n.pieces, resultcache.Piece{Steps: run, Matrix: matrix})
 	return err == nil

@@ -34,6 +34,9 @@ func (q *Querier) withSplitting(source leaf.Source, text string, s *parser.EvalS
 			CarriesWarnings: q.query.opts.CarriesWarnings,
 		},
 	}
+	if whole := q.query.evaluation.whole; whole != nil {
+		query.Statement.Whole = &split.Bounds{Start: whole.Start.UnixMilli(), End: whole.End.UnixMilli()}
+	}
 	source.Split = query.Evaluate
 	return source
 }

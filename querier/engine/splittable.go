@@ -7,6 +7,8 @@ import (
 	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/promql/parser"
+
+	"github.com/duramendb/duramen/querier/eval/array"
 )
 
 // orderSensitiveAggregations are the aggregations whose result can depend on the order of their
@@ -20,8 +22,7 @@ var orderSensitiveAggregations = []parser.ItemType{
 var checkedAggregations = []parser.ItemType{parser.SUM, parser.TOPK, parser.BOTTOMK}
 
 // isSplittable reports whether a range query yields the same result if its time range is evaluated
-// in parts. This requires that the value at each step depends only on the step's time and on the
-// samples around it. Expressions without a selector are reported as not splittable.
+// in parts, each of which is prepared as a query of its own.
 //
 // If orderSensitive finds aggregations in e, each evaluation must also check them.
 func isSplittable(text string, e parser.Expr) bool {
@@ -33,6 +34,17 @@ func isSplittable(text string, e parser.Expr) bool {
 		}
 	}
 
+	for n := range orderSensitive(e) {
+		if !slices.Contains(checkedAggregations, n.Op) {
+			return false
+		}
+	}
+	return hasIndependentSteps(e)
+}
+
+// hasIndependentSteps reports whether the value at each step depends only on the step's time, on the samples
+// around it, and on the order of series. It returns false for an expression without a selector.
+func hasIndependentSteps(e parser.Expr) bool {
 	selects, splittable := false, true
 	parser.Inspect(e, func(node parser.Node, path []parser.Node) error {
 		// Within a range, the Prometheus engine rejects series whose labels become equal, even if
@@ -55,12 +67,30 @@ func isSplittable(text string, e parser.Expr) bool {
 			splittable = splittable && (n.Op != parser.LOR || !inRange)
 		case *parser.Call:
 			splittable = splittable && n.Func.Name != "info" && (!strings.HasPrefix(n.Func.Name, "label_") || !inRange)
-		case *parser.AggregateExpr:
-			splittable = splittable && (!isOrderSensitive(n) || slices.Contains(checkedAggregations, n.Op))
 		}
 		return nil
 	})
 	return selects && splittable
+}
+
+// hasVaryingParameter reports whether the parameter of an aggregation in e can differ between steps, in a way
+// that makes the aggregation depend on the time range. Prometheus quotes the extremes of an invalid quantile or
+// ratio in its warning. It also evaluates the parameter only at the first step if the operand is step-invariant.
+func hasVaryingParameter(e parser.Expr) (found bool) {
+	parser.Inspect(e, func(node parser.Node, path []parser.Node) error {
+		n, ok := node.(*parser.AggregateExpr)
+		if !ok || n.Param == nil || n.Op == parser.COUNT_VALUES {
+			return nil
+		}
+		_, constant := array.ConstantValue(n.Param)
+		invariant := slices.ContainsFunc(path, func(parent parser.Node) bool {
+			_, is := parent.(*parser.StepInvariantExpr)
+			return is
+		})
+		found = found || !constant && (invariant || n.Op == parser.QUANTILE || n.Op == parser.LIMIT_RATIO)
+		return nil
+	})
+	return found
 }
 
 // isOrderSensitive reports whether the result of an aggregation can depend on the time range of the
@@ -72,9 +102,19 @@ func isOrderSensitive(e *parser.AggregateExpr) bool {
 // orderSensitive returns the set of aggregations in e for which isOrderSensitive is true. The result is
 // never nil, because the evaluation may add to it.
 func orderSensitive(e parser.Expr) map[*parser.AggregateExpr]bool {
+	return findAggregations(e, isOrderSensitive)
+}
+
+// withRandomInput returns the set of aggregations in e whose input has a random order in the Prometheus engine.
+// The result for any order is correct for them.
+func withRandomInput(e parser.Expr) map[*parser.AggregateExpr]bool {
+	return findAggregations(e, func(n *parser.AggregateExpr) bool { return hasRandomOrder(n.Expr) })
+}
+
+func findAggregations(e parser.Expr, matches func(*parser.AggregateExpr) bool) map[*parser.AggregateExpr]bool {
 	found := map[*parser.AggregateExpr]bool{}
 	parser.Inspect(e, func(node parser.Node, _ []parser.Node) error {
-		if n, ok := node.(*parser.AggregateExpr); ok && isOrderSensitive(n) {
+		if n, ok := node.(*parser.AggregateExpr); ok && matches(n) {
 			found[n] = true
 		}
 		return nil
@@ -131,6 +171,20 @@ func orderDependsOnRange(e parser.Expr) bool {
 			_, subquery := arg.(*parser.SubqueryExpr)
 			return subquery && orderDependsOnRange(arg)
 		})
+	}
+	return false
+}
+
+// hasRandomOrder reports whether the Prometheus engine returns the series of e in a random order in a range query.
+// It collects the result of a binary operator in a map. A false result may be wrong.
+func hasRandomOrder(e parser.Expr) bool {
+	switch n := e.(type) {
+	case *parser.AggregateExpr:
+		return hasRandomOrder(n.Expr)
+	case *parser.ParenExpr:
+		return hasRandomOrder(n.Expr)
+	case *parser.BinaryExpr:
+		return true
 	}
 	return false
 }

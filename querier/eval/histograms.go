@@ -82,6 +82,9 @@ func histogramQuantile(call *parser.Call, q float64) operator {
 			if err := e.pace(0); err != nil {
 				return nil, err
 			}
+			if e.ObserveAnnotations != nil {
+				e.ObserveAnnotations(x.annotations[step])
+			}
 			m.Warnings.Merge(ofCall.Merge(x.annotations[step]))
 		}
 		return e.dropNames(m)

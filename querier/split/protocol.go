@@ -24,6 +24,8 @@ type Statement struct {
 	Step         time.Duration `json:"step"`
 	Lookback     time.Duration `json:"lookback"`
 	SubqueryStep time.Duration `json:"subquery_step"`
+	// Whole is nil unless Start and End cover only some steps of the query. It defines start() and end().
+	Whole *Bounds `json:"whole,omitempty"`
 	// BlocksBefore is the time before which chunks count toward max_fetched_chunk_bytes_per_query.
 	BlocksBefore int64 `json:"blocks_before"`
 
@@ -35,6 +37,12 @@ type Statement struct {
 	CarriesWarnings bool `json:"carries_warnings,omitempty"`
 	// Cacheable is true if the result may be stored in the result cache.
 	Cacheable bool `json:"cacheable,omitempty"`
+}
+
+// Bounds are the start and end of a range query, in milliseconds since the Unix epoch.
+type Bounds struct {
+	Start int64 `json:"start"`
+	End   int64 `json:"end"`
 }
 
 // Request describes one piece of a query. It is sent as JSON.
