@@ -41,6 +41,7 @@ func run() int {
 	a, err := app.New(cmd.Config, os.Stderr)
 	if err == nil {
 		a.SetGoMemoryLimit()
+		a.AddSpareThread()
 		err = a.Run(ctx)
 	}
 	if err != nil {

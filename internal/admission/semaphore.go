@@ -9,7 +9,8 @@
 //  1. A remote read slot.
 //  2. A query slot or a large-query slot. A query releases the former before it waits for the
 //     latter.
-//  3. A CPU core, while the query evaluates series that it has already listed and read.
+//  3. A CPU core, while the query evaluates series that it has already listed and read. A
+//     cores.Turn is exempt from this order, because it expires.
 //  4. A read slot of an ingester.
 //  5. Memory for the chunks that the request reads.
 //
@@ -182,6 +183,14 @@ func (s *Semaphore) TryAcquire(r Request) (release func(), ok bool) {
 		return nil, false
 	}
 	return s.releaser(r.Tenant, class, weight), true
+}
+
+// Withhold makes weight unavailable to further requests, even if it is in use. A negative weight returns it.
+func (s *Semaphore) Withhold(weight int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.held[anyRequest] += weight
+	s.grant()
 }
 
 // tryTake grants the weight to the tenant if it is free and no request is queued.

@@ -59,6 +59,8 @@ type Cost struct {
 	// far.
 	worked time.Duration
 	began  time.Time
+
+	onWait atomic.Pointer[func()]
 }
 
 type key struct{}
@@ -92,12 +94,22 @@ func (c *Cost) Count(f Counter) int64 {
 	return c.counts[f].Load()
 }
 
+// OnWait sets a function that each call of Wait runs first. It must be safe for concurrent use.
+func (c *Cost) OnWait(f func()) {
+	if c != nil {
+		c.onWait.Store(&f)
+	}
+}
+
 // Wait records that the query's main goroutine starts to wait for the given reason. The caller must
 // call the returned function when the wait ends. The time in between counts as wait time, not as
 // work time. A nested call to Wait is ignored.
 func (c *Cost) Wait(on WaitReason) (end func()) {
 	if c == nil {
 		return func() {}
+	}
+	if f := c.onWait.Load(); f != nil {
+		(*f)()
 	}
 
 	c.mu.Lock()

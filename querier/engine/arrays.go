@@ -132,14 +132,9 @@ func (q *Querier) arraySource(ctx context.Context, arena *array.Arena) leaf.Sour
 		return q.tiers.SelectWindows(ctx, w, matchers), q.tiers.RetentionStart()
 	}
 
-	queueKey := q.query.slot.tenantID // Every evaluation has a slot.
-	if q.query.slot.lane.forRules {
-		// No tenant ID starts with a slash, so a tenant's rules are scheduled separately from its
-		// API queries.
-		queueKey = "/" + queueKey
-	}
+	queueKey := q.query.slot.coreQueue() // Every evaluation has a slot.
 	acquireCore := func(ctx context.Context) (func(), error) {
-		free, err := q.query.engine.cores.Acquire(ctx, admission.Request{Tenant: queueKey})
+		free, err := q.query.engine.res.Cores.Acquire(ctx, admission.Request{Tenant: queueKey})
 		if err != nil {
 			return nil, err
 		}

@@ -32,7 +32,7 @@ func TestArraysQueueForCoresByTenant(t *testing.T) {
 
 	var mu sync.Mutex
 	var queues []string
-	e.cores = admission.New(admission.Config{Capacity: 1, MaxWaiting: func(queue string) int {
+	e.res.Cores.Semaphore = admission.New(admission.Config{Capacity: 1, MaxWaiting: func(queue string) int {
 		mu.Lock()
 		defer mu.Unlock()
 		queues = append(queues, queue)

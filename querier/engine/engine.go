@@ -25,7 +25,7 @@ import (
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/util/features"
 
-	"github.com/duramendb/duramen/internal/admission"
+	"github.com/duramendb/duramen/internal/cores"
 	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/querier/activity"
@@ -75,6 +75,8 @@ type Resources struct {
 	Accounts *memaccount.Accounts
 	// Pressure reports how close the process is to its memory limit. It may be nil.
 	Pressure func() memory.Pressure
+	// Cores schedules the computation of queries. If it is nil, the Engine uses all cores and ignores writes.
+	Cores *cores.Scheduler
 }
 
 // Engine holds the resources that all queries share. It is safe for concurrent use.
@@ -93,8 +95,7 @@ type Engine struct {
 	reads    *slotPool // for remote reads
 	guard    *memoryGuard
 	activity *activity.Queries
-	results  *resultcache.Cache   // nil if the result cache is disabled
-	cores    *admission.Semaphore // limits the CPU cores that evaluate arrays, across all queries
+	results  *resultcache.Cache // nil if the result cache is disabled
 	buffers  leaf.Buffers
 	pool     array.Pool
 
@@ -112,12 +113,14 @@ func New(
 	if res.Pressure == nil {
 		res.Pressure = func() memory.Pressure { return memory.NoPressure }
 	}
+	if res.Cores == nil {
+		res.Cores = cores.New(runtime.GOMAXPROCS(0))
+	}
 	promQL := cfg.NewParser()
 	m := newMetrics(reg)
 	e := &Engine{
 		cfg: cfg, res: res, storage: store, limits: limits, log: log, metrics: m, parser: promQL,
 		features: features.NewRegistry(),
-		cores:    admission.New(admission.Config{Capacity: int64(runtime.GOMAXPROCS(0))}),
 		activity: activity.New(now),
 	}
 	promQL.RegisterFeatures(e.features)

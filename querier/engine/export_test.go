@@ -10,4 +10,4 @@ func (e *Engine) AbortLargest(used, limit int64) bool { return e.guard.abortLarg
 
 func (e *Engine) RunningEvaluations() int { return len(e.guard.running) }
 
-func (e *Engine) Cores() *admission.Semaphore { return e.cores }
+func (e *Engine) Cores() *admission.Semaphore { return e.res.Cores.Semaphore }

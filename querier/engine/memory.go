@@ -120,11 +120,15 @@ type memoryUse struct {
 	encodesLabels     bool          // true if the response lists all held series
 	total             *atomic.Int64 // publishes the usage to the memoryGuard; may be nil
 	cost              *readcost.Cost
+	pace              func() // lets other queries and writes use the core; may be nil
 }
 
 // CountSeries counts one more series as selected by the query. It returns an errkind.Unprocessable
 // error if the query now exceeds max_fetched_series_per_query.
 func (u *memoryUse) CountSeries(storage.ChunkSeries) error {
+	if u.pace != nil {
+		u.pace()
+	}
 	u.cost.Add(readcost.Series, 1)
 	if u.series++; u.maxSeries > 0 && u.series > u.maxSeries {
 		return errkind.New(errkind.Unprocessable,

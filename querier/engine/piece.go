@@ -65,6 +65,7 @@ func (e *Engine) EvaluatePiece(ctx context.Context, r *split.Request, deliver fu
 	worked := spent.Work()
 	response, err := q.evaluatePiece(ctx, r)
 	worked()
+	q.turn.End() // deliver waits for the other querier.
 	if err == nil {
 		response.Cost, response.Restarts = spent.Totals(), q.reached
 		return deliver(response)

@@ -104,6 +104,7 @@ func (q *Querier) plan(ctx context.Context) error {
 		return err
 	}
 
+	query.turn.Take(ctx) // A selection begins with a lookup of all its series.
 	q.applyLimits(ctx)
 	if isNew && query.cache != nil {
 		query.cache.addPlan(q.tiers, resultcache.Times{Mint: q.mint, Maxt: q.maxt})
@@ -117,6 +118,9 @@ func (q *Querier) applyLimits(ctx context.Context) {
 	if q.bindScope(ctx); q.use.tenantID == "" {
 		maxSeries, id := q.scope.SmallestLimit(query.engine.limits.MaxFetchedSeriesPerQuery)
 		q.use = memoryUse{tenantID: id, maxSeries: maxSeries, cost: readcost.Of(ctx)}
+		if query.turn != nil {
+			q.use.pace = func() { query.turn.Pace(ctx) }
+		}
 		if e := query.evaluation; e != nil {
 			q.use.growth, q.use.total = newGrowth(e.cost), &e.held
 		}
@@ -198,6 +202,9 @@ func (q *Querier) Select(
 		if err := q.use.checkGrowth(); err != nil {
 			return storage.ErrSeriesSet(err)
 		}
+	}
+	if q.use.pace != nil && q.query.engine.res.Cores.ReceivesWrites() {
+		set = &pacedSet{set, q.use.pace}
 	}
 	return q.watch.wrap(set, hints, matchers[0])
 }

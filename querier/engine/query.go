@@ -8,6 +8,8 @@ import (
 
 	"github.com/prometheus/prometheus/util/annotations"
 
+	"github.com/duramendb/duramen/internal/cores"
+	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/querier/eval"
 	"github.com/duramendb/duramen/querier/metricusage"
 	"github.com/duramendb/duramen/querier/storage/tiered"
@@ -51,6 +53,7 @@ type Query struct {
 	startTimestamps bool
 
 	slot       *slot        // nil until the query is admitted
+	turn       *cores.Turn  // nil until the query is admitted
 	attempt    *attempt     // nil outside of Retry
 	evaluation *evaluation  // nil unless an expression is being evaluated
 	cache      *cacheInputs // nil unless this is a range query that qualifies for the result cache
@@ -109,6 +112,7 @@ func (q *Query) AdmitBucketRead(ctx context.Context, tenantID string) error {
 
 func (q *Query) admit(ctx context.Context, l *lane, tenantID string) error {
 	q.slot = q.engine.newSlot(ctx, l, tenantID)
+	q.turn = q.engine.res.Cores.NewTurn(q.slot.coreQueue(), readcost.Of(ctx))
 	return q.slot.exchange(ctx, false, false)
 }
 
@@ -121,7 +125,10 @@ func (q *Query) lane() *lane {
 }
 
 // Release stops counting the query against the limit on concurrent queries. It undoes Admit.
-func (q *Query) Release() { q.slot.release() }
+func (q *Query) Release() {
+	q.turn.End()
+	q.slot.release()
+}
 
 // AdmitRemoteRead waits for one of the slots that limit concurrent remote reads. mint is the oldest
 // timestamp of the request. If the error is nil, the caller must call release.

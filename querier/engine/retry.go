@@ -50,6 +50,7 @@ func (q *Query) Retry(ctx context.Context, mint int64, mayRetry func() bool, do 
 		if f.err == nil {
 			q.gaps.Merge(q.attempt.Gaps)
 			q.recordDays(q.attempt.Rollups.Selectors)
+			q.turn.Take(ctx) // The caller encodes the result next.
 			return nil
 		}
 

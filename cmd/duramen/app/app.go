@@ -13,6 +13,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"runtime"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -41,6 +42,7 @@ import (
 	"github.com/duramendb/duramen/ingester"
 	"github.com/duramendb/duramen/ingester/membership"
 	"github.com/duramendb/duramen/ingester/rpc"
+	"github.com/duramendb/duramen/internal/cores"
 	"github.com/duramendb/duramen/internal/datadir"
 	"github.com/duramendb/duramen/internal/foreignparams"
 	"github.com/duramendb/duramen/internal/health"
@@ -90,6 +92,7 @@ type App struct {
 	memory             *memory.Plan
 	pressure           *memory.Gauge
 	accounts           *memaccount.Accounts
+	cores              *cores.Scheduler
 	dataDir            *datadir.Dir
 	clock              *wallclock.Clock
 	tracing            *tracing.Provider
@@ -210,6 +213,7 @@ func newApp(cfg Config, logOutput io.Writer, env environment) (*App, error) {
 	a.certificateExpiry = newCertificateExpiry(a.reg)
 	a.healthMetrics = prometheus.NewRegistry()
 
+	a.cores = cores.New(runtime.GOMAXPROCS(0))
 	a.members = memberrpc.NewStandalone()
 	a.parameters = foreignparams.NewFilter(a.logger("http"), a.reg)
 	for _, c := range wiring(cfg) {

@@ -23,7 +23,7 @@ func buildReplicator(a *App) (*service.Service, error) {
 	a.onClose(a.pushClient.Close)
 	peers := pushPeers{client: a.pushClient, self: a.ring.Identity()}
 	if a.ingester != nil {
-		peers.local = rpc.NewLocal(a.ingester, a.localIngester(), a.logger("push"))
+		peers.local = rpc.NewLocal(a.localPusher(), a.localIngester(), a.logger("push"))
 		a.onClose(peers.local.Close)
 	}
 	cfg := replication.DefaultConfig()

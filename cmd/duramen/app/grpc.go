@@ -55,7 +55,7 @@ func buildGRPC(a *App) (*service.Service, error) {
 	}
 	if a.ingester != nil {
 		self := a.localIngester()
-		push := rpc.NewServer(a.ingester, self, a.memory.Bytes(memory.ReceivedWrites), a.tracing,
+		push := rpc.NewServer(a.localPusher(), self, a.memory.Bytes(memory.ReceivedWrites), a.tracing,
 			a.logger("push"), a.reg)
 		read := rpc.NewReadServer(a.ingester, self, a.memory.Bytes(memory.ReadStreams), a.logger("read"), a.reg)
 		push.Register(s.GRPC())

@@ -312,7 +312,7 @@ func buildQuerier(a *App) (_ *service.Service, err error) {
 	opts.CORSOrigin, _ = a.cfg.Server.corsOrigin() // Validate has checked the pattern.
 
 	opts.MemoryBytes = a.memory.APIQueryBytes()
-	opts.Accounts, opts.Pressure = a.accounts, a.pressure.Pressure
+	opts.Accounts, opts.Pressure, opts.Cores = a.accounts, a.pressure.Pressure, a.cores
 	opts.ResultCacheBytes = a.memory.Bytes(memory.ResultCache)
 
 	var manifests querier.Manifests = a.manifests
@@ -337,7 +337,7 @@ func buildQuerier(a *App) (_ *service.Service, err error) {
 }
 
 func buildDistributor(a *App) (_ *service.Service, err error) {
-	var push distributor.Pusher = a.ingester
+	var push distributor.Pusher = a.localPusher()
 	var limits distributor.Limits = a.limits
 	if a.ring != nil {
 		role := ring.RoleDistributor
