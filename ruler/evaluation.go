@@ -264,6 +264,9 @@ func (e *evaluation) query(ctx context.Context, expr string, at time.Time) (prom
 	ctx, cancel := context.WithTimeout(ctx, e.queryTimeout())
 	defer cancel()
 	_, records := e.task.rule.(*rules.RecordingRule)
+	if records {
+		ctx = delta.WithRecording(ctx)
+	}
 	ctx = delta.WithGuard(ctx, func() delta.Guard {
 		parsed, err := e.opts.Parser.ParseExpr(expr)
 		switch {

@@ -131,3 +131,13 @@ func guardsOf(ctx context.Context) []func() Guard {
 	guards, _ := ctx.Value(guardKey{}).([]func() Guard)
 	return guards
 }
+
+type recordingKey struct{}
+
+// WithRecording marks ctx as that of a recording rule's query, so that other processes can build its Guard.
+func WithRecording(ctx context.Context) context.Context {
+	return context.WithValue(ctx, recordingKey{}, true)
+}
+
+// IsRecording reports whether ctx derives from WithRecording.
+func IsRecording(ctx context.Context) bool { return ctx.Value(recordingKey{}) != nil }

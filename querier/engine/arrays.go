@@ -43,7 +43,7 @@ func (r *retryingQuery) evaluateArrays(ctx context.Context, s *parser.EvalStmt, 
 	plan.OrderSensitive, running.plan, running.querier = running.orderSensitive, plan, querier
 	plan.ObserveAnnotations = running.observeAnnotations
 	plan.MaxPadding = r.state.slot.lane.memoryClasses.large / 4
-	source := querier.withSplitting(querier.arraySource(ctx, arena), r.String(), s)
+	source := querier.withSplitting(ctx, querier.arraySource(ctx, arena), r.String(), s)
 	matrix, err := plan.Evaluate(ctx, source, e.cfg.MaxSamples)
 	if fallback, _ := errors.AsType[array.FallbackError](err); fallback.Reason == array.ReasonPanic {
 		// Prometheus' functions also panic for some invalid arguments, so this is not always a bug.

@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 
 	"github.com/duramendb/duramen/internal/admission"
+	"github.com/duramendb/duramen/internal/delta"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/querier/eval"
@@ -126,6 +127,9 @@ func (q *Query) findLeaf(ctx context.Context, r *split.Request) (_ *leaf.Leaf, e
 			s.Start, s.End = time.UnixMilli(r.Start), time.UnixMilli(r.End)
 		}
 		if l := eval.NewPlan(s, r.SubqueryStep).Leaf(r.Leaf); l != nil {
+			if r.Recorded {
+				l.DeltaGuard = delta.ForRecordingRule(s.Expr)
+			}
 			return l, nil
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/prometheus/prometheus/storage"
 
+	"github.com/duramendb/duramen/internal/delta"
 	"github.com/duramendb/duramen/internal/incomplete"
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/querier/eval/array"
@@ -19,7 +20,7 @@ import (
 )
 
 // withSplitting returns a source that evaluates the large leaves of the statement s in pieces.
-func (q *Querier) withSplitting(source leaf.Source, text string, s *parser.EvalStmt) leaf.Source {
+func (q *Querier) withSplitting(ctx context.Context, source leaf.Source, text string, s *parser.EvalStmt) leaf.Source {
 	e, slot := q.query.engine, q.query.slot
 	if e.cfg.SplitSeries == 0 || !utf8.ValidString(text) { // JSON would alter invalid text.
 		return source
@@ -31,7 +32,7 @@ func (q *Querier) withSplitting(source leaf.Source, text string, s *parser.EvalS
 			Query: text, Start: s.Start.UnixMilli(), End: s.End.UnixMilli(), Step: s.Interval,
 			Lookback: s.LookbackDelta, SubqueryStep: e.res.SubqueryStep, BlocksBefore: e.storage.BlocksBefore(),
 			Queue: slot.tenantID, Rule: slot.lane.forRules, Cacheable: q.query.cache != nil,
-			CarriesWarnings: q.query.opts.CarriesWarnings,
+			CarriesWarnings: q.query.opts.CarriesWarnings, Recorded: delta.IsRecording(ctx),
 		},
 	}
 	if whole := q.query.evaluation.whole; whole != nil {

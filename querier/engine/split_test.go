@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/internal/delta"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/readcost"
@@ -103,6 +104,23 @@ func TestResultOfPiecesFromOtherZonesIsNotCached(t *testing.T) {
 		}
 		require.Equal(t, failover, testutil.ToFloat64(f.metrics.steps.WithLabelValues(stepCached)) == 0)
 	}
+}
+
+func TestPiecesOfRecordingRuleRejectDeltas(t *testing.T) {
+	f := newSplitFixture(t, testConfig())
+	app := f.recent.DB.Appender(t.Context())
+	for i := range 60 {
+		lset := labels.FromStrings("__name__", "d", delta.Label, delta.Value, "i", fmt.Sprint(i))
+		_, err := app.Append(0, lset, now.UnixMilli(), 1)
+		require.NoError(t, err)
+	}
+	require.NoError(t, app.Commit())
+
+	_, _, err := f.QueryRule(t.Context(), tenantID, nil, "sum(d)", now)
+	require.NoError(t, err)
+	// This context has no Guard, like that of a piece in another process.
+	_, _, err = f.QueryRule(delta.WithRecording(t.Context()), tenantID, nil, "sum(d)", now)
+	require.ErrorContains(t, err, "a recording rule repeats or skips deltas")
 }
 
 func TestUnshardableDataDoesNotAffectLaterQueries(t *testing.T) {

@@ -31,8 +31,9 @@ type Statement struct {
 
 	// Queue is the tenant or credential under which the query was admitted.
 	Queue string `json:"queue"`
-	// Rule is true for the query of a rule.
-	Rule bool `json:"rule,omitempty"`
+	// Rule is true for the query of a rule, and Recorded also for that of a recording rule.
+	Rule     bool `json:"rule,omitempty"`
+	Recorded bool `json:"recorded,omitempty"`
 	// CarriesWarnings is true if the client of the query receives its warnings.
 	CarriesWarnings bool `json:"carries_warnings,omitempty"`
 	// Cacheable is true if the result may be stored in the result cache.
