@@ -1,10 +1,13 @@
 package ingester
 
 import (
+	"math/rand/v2"
 	"slices"
 	"strconv"
+	"strings"
 	"testing"
 
+	"github.com/prometheus/prometheus/model/labels"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/ingesterapi"
@@ -48,5 +51,33 @@ func TestRepeatedSamplesAreFoundDuringCompaction(t *testing.T) {
 			require.Zero(t, write(2).Floats, "each sample conflicts with a stored one")
 		}
 		require.NoError(t, <-done)
+	}
+}
+
+// TestSeriesAreFoundInBlocks repeats each lookup, because the first one leaves a hint.
+func TestSeriesAreFoundInBlocks(t *testing.T) {
+	f, t0, random := newFixture(t), ms(testStart), rand.New(rand.NewPCG(1, 2))
+	var all []labels.Labels
+	for n := range 300 { // Some label sets are prefixes of others, and one label sorts before the metric name.
+		b := labels.NewBuilder(named("m" + strconv.Itoa(n%3)))
+		for i, name := range []string{"Z", "a", "ab", "b"} {
+			b.Set(name, strings.Repeat("x", n/3>>(2*i)&3))
+		}
+		all = append(all, b.Labels())
+	}
+	random.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
+	write := func(series []labels.Labels, v float64, t int64) int {
+		b := new(batch)
+		for _, lset := range series {
+			b.floats(lset, v, t)
+		}
+		return f.push(b).Floats
+	}
+	for n := range int64(3) {
+		write(all[:200], 1, t0-3+n)
+	}
+	f.flush(true)
+	for n := range int64(3) {
+		require.Equal(t, 100, write(all, 2, t0-3+n), "only the series in the block conflict")
 	}
 }

@@ -1,6 +1,7 @@
 package ingester
 
 import (
+	"cmp"
 	"errors"
 	"math"
 
@@ -12,6 +13,8 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"github.com/prometheus/prometheus/tsdb/chunks"
 
+	"github.com/duramendb/duramen/chunkstore/tombstone"
+	"github.com/duramendb/duramen/ingester/tsdbquery"
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
@@ -68,18 +71,28 @@ func (a *appender) openLookup(lo, hi int64) (*sampleLookup, error) {
 	}
 	deletions := a.tenant.deletions.State()
 	for _, b := range blocks {
-		if b.OverlapsClosedInterval(lo, hi) {
-			k.blocks = append(k.blocks, blockLookup{block: b, hidden: deletions.HiddenIn(b.Meta().ULID)})
+		if !b.OverlapsClosedInterval(lo, hi) {
+			continue
 		}
+		finder, err := a.inst.queriers.NewFinder(b)
+		if err != nil {
+			k.close()
+			return nil, errkind.Transient(err) // The block may be about to be deleted.
+		}
+		hidden := deletions.HiddenIn(b.Meta().ULID)
+		k.blocks = append(k.blocks, blockLookup{finder, b.MinTime(), b.MaxTime() - 1, hidden})
 	}
 	return k, nil
 }
 
-func (k *sampleLookup) close() {
-	for i := range k.blocks {
-		k.blocks[i].close()
-	}
-	_ = k.tracked.Close()
+func (k *sampleLookup) close() { _ = k.tracked.Close() }
+
+// blockLookup is a local block that a sampleLookup searches.
+type blockLookup struct {
+	*tsdbquery.Finder
+
+	mint, maxt int64
+	hidden     *tombstone.Set // the deletions that apply to the block
 }
 
 // find compares sample s with the one that the TSDB has stored for the same series and timestamp. It ignores
@@ -103,7 +116,7 @@ func (k *sampleLookup) find(ref storage.SeriesRef, lset labels.Labels, s sample)
 		lset = k.builder.Labels()
 	}
 	found, err = k.findInBlocks(lset, s)
-	return found, errkind.Transient(err) // A block may be about to be deleted.
+	return found, errkind.Transient(err)
 }
 
 // findInHead is find for the head. If inHead is true, k.builder has the labels of the series.
@@ -133,32 +146,25 @@ func (k *sampleLookup) mayMatch(mint, maxt int64, s sample) bool {
 }
 
 // findInBlocks is find for the local blocks.
-func (k *sampleLookup) findInBlocks(lset labels.Labels, s sample) (lookupResult, error) {
-	for i := range k.blocks {
-		b := &k.blocks[i]
-		if !k.mayMatch(b.block.MinTime(), b.block.MaxTime()-1, s) {
+func (k *sampleLookup) findInBlocks(lset labels.Labels, s sample) (found lookupResult, err error) {
+	until := s.t
+	if k.orNewer {
+		until = math.MaxInt64
+	}
+	for _, b := range k.blocks {
+		if !k.mayMatch(b.mint, b.maxt, s) {
 			continue
 		}
-		metas, err := b.chunksOf(lset)
-		if err != nil {
-			return foundNone, err
-		}
-		for _, m := range metas {
-			if !k.mayMatch(m.MinTime, m.MaxTime, s) {
-				continue
-			}
-			chunk, _, err := b.chunks.ChunkOrIterable(m)
-			if err != nil {
-				return foundNone, err
-			}
+		readErr := b.VisitChunks(lset, s.t, until, func(chunk chunkenc.Chunk) bool {
 			k.it = chunk.Iterator(k.it)
-			visible := &tsdb.DeletedIterator{Iter: k.it, Intervals: b.hidden.Intervals(lset)}
-			if found, err := k.compareAt(visible, s); found != foundNone || err != nil {
-				return found, err
-			}
+			found, err = k.compareAt(&tsdb.DeletedIterator{Iter: k.it, Intervals: b.hidden.Intervals(lset)}, s)
+			return found == foundNone && err == nil
+		})
+		if err = cmp.Or(err, readErr); found != foundNone || err != nil {
+			break
 		}
 	}
-	return foundNone, nil
+	return found, err
 }
 
 // findInChunk looks in one head chunk for a sample with the same timestamp as s. The result tells

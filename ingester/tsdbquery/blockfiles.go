@@ -3,18 +3,23 @@ package tsdbquery
 import (
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"hash/crc32"
 	"io/fs"
+	"os"
 	"path/filepath"
 	"runtime"
 	"sync"
+	"sync/atomic"
 	"unsafe"
 	"weak"
 
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/tsdb"
-	"github.com/prometheus/prometheus/tsdb/fileutil"
+	"github.com/prometheus/prometheus/tsdb/chunkenc"
+	"github.com/prometheus/prometheus/tsdb/chunks"
+	"golang.org/x/sys/unix"
 
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/block/blockreader"
@@ -27,8 +32,9 @@ type blockFiles struct {
 	index    []byte
 	symbols  []symbolSpan
 	segments [][]byte // chunk segment files
-	mapped   []*fileutil.MmapFile
-	hashes   func() *hashCache // allocates the cache for the first sharded query
+	mapped   [][]byte
+	series   atomic.Pointer[seriesList] // see allSeries
+	hashes   func() *hashCache          // allocates the cache for the first sharded query
 }
 
 // symbolSpan is the position of a symbol's bytes in the index.
@@ -79,20 +85,29 @@ func openBlockFiles(dir string) (f *blockFiles, err error) {
 	return f, nil
 }
 
-// mmap maps a file until close is called.
-func (f *blockFiles) mmap(path string) ([]byte, error) {
-	m, err := fileutil.OpenMmapFile(path)
+// mmap maps a file until close is called. It keeps no file descriptor, because the budget of a tenant covers only
+// those of its TSDB.
+func (f *blockFiles) mmap(path string) (data []byte, err error) {
+	file, err := os.Open(path)
 	if err != nil {
 		return nil, err
 	}
-	f.mapped = append(f.mapped, m)
-	return m.Bytes(), nil
+	defer func() { err = errors.Join(err, file.Close()) }()
+	info, err := file.Stat()
+	if err != nil {
+		return nil, err
+	}
+	if data, err = unix.Mmap(int(file.Fd()), 0, int(info.Size()), unix.PROT_READ, unix.MAP_SHARED); err != nil {
+		return nil, fmt.Errorf("mmap %s: %w", path, err)
+	}
+	f.mapped = append(f.mapped, data)
+	return data, nil
 }
 
 func (f *blockFiles) close() error {
 	var err error
 	for _, m := range f.mapped {
-		err = errors.Join(err, m.Close())
+		err = errors.Join(err, unix.Munmap(m))
 	}
 	return err
 }
@@ -120,6 +135,19 @@ func (f *blockFiles) readSeries(dst []uint32, ref storage.SeriesRef) ([]uint32, 
 		dst, rest = append(dst, uint32(n)), rest[used:] //nolint:gosec // The number of symbols has 32 bits.
 	}
 	return dst, blockreader.Cursor{B: rest}, nil
+}
+
+// readChunk verifies the checksum of a chunk. Its data is not copied, and points into the mapped file.
+func (f *blockFiles) readChunk(at *blockreader.Chunk) (chunkenc.Encoding, []byte, error) {
+	if at.Segment > len(f.segments) {
+		return 0, nil, blockreader.ErrEnd
+	}
+	//nolint:gosec // It was read as a 32-bit value.
+	record, err := readEntry(f.segments[at.Segment-1], uint64(at.Offset), chunks.ChunkEncodingSize)
+	if err != nil {
+		return 0, nil, err
+	}
+	return chunkenc.Encoding(record[0]), record[chunks.ChunkEncodingSize:], nil
 }
 
 // equalLabels reports whether lset consists of the symbols that readSeries returned. That is

@@ -184,19 +184,12 @@ func (c *blockChunkIterator) Next() bool {
 	return c.err == nil
 }
 
-// read verifies the checksum of the given chunk and returns the chunk. Its data is not copied, and
-// points into the block's memory-mapped segment file.
+// read returns a chunk whose data points into the block's memory-mapped segment file.
 func (c *blockChunkIterator) read(at *blockreader.Chunk) (chunkenc.Chunk, error) {
-	if at.Segment > len(c.block.files.segments) {
-		return nil, blockreader.ErrEnd
-	}
-	//nolint:gosec // It was read as a 32-bit value.
-	record, err := readEntry(c.block.files.segments[at.Segment-1], uint64(at.Offset), chunks.ChunkEncodingSize)
+	enc, data, err := c.block.files.readChunk(at)
 	if err != nil {
 		return nil, err
 	}
-
-	enc, data := chunkenc.Encoding(record[0]), record[chunks.ChunkEncodingSize:]
 	if enc != chunkenc.EncXOR {
 		return chunkenc.FromData(enc, data)
 	}

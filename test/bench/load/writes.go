@@ -80,12 +80,12 @@ func measureChurnAtLimit(ctx context.Context, s *server, size sizes) error {
 	return err
 }
 
-// measureOverlap sends a backlog whose samples lie between those of a block.
+// measureOverlap sends a backlog of 10 minutes whose samples lie between those of a block.
 func measureOverlap(ctx context.Context, s *server, size sizes) error {
 	if err := s.start(ctx, defaultMemory); err != nil {
 		return err
 	}
-	cfg := pods(size.series, 10, 15*time.Second, lastBlockEnd())
+	cfg := pods(size.series, 41, 15*time.Second, lastBlockEnd())
 	if _, err := s.store(ctx, cfg); err != nil {
 		return err
 	}
