@@ -1,7 +1,6 @@
 package ingester
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -32,7 +31,7 @@ type appender struct {
 	db     *tsdb.DB
 
 	// lastAppend is the time of the last successful push, in milliseconds since the Unix epoch.
-	// Initially, it is the time of the open.
+	// Initially, it is the time of the open, unless the tenant was parked.
 	lastAppend atomic.Int64
 	// maxTime is the highest timestamp that was appended in order. The head's own maximum time is
 	// not suitable, because truncation also raises it.
@@ -86,7 +85,10 @@ func (a *appender) open(ctx context.Context, inst *tsdbInstance, opened *recover
 			a.minValidTime = max(a.minValidTime, m.MaxTime)
 		}
 	}
-	a.lastAppend.Store(cmp.Or(a.tenant.lastAppendAtPark.Swap(0), a.tenant.ing.now().UnixMilli()))
+	a.lastAppend.Store(a.tenant.ing.now().UnixMilli())
+	if parked := a.tenant.parked.Load(); parked != nil {
+		a.lastAppend.Store(parked.lastAppend)
+	}
 	a.maxTime.Store(head.MaxTime())
 	a.newestRejected.Store(math.MinInt64)
 	a.oooPending.Store(head.MaxOOOTime() != math.MinInt64)

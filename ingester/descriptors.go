@@ -1,6 +1,7 @@
 package ingester
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -10,11 +11,14 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/oklog/ulid/v2"
 	"golang.org/x/time/rate"
 
+	"github.com/duramendb/duramen/ingester/activeseries"
 	"github.com/duramendb/duramen/ingester/recovery"
 	"github.com/duramendb/duramen/ingester/wal"
 	"github.com/duramendb/duramen/internal/health"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // An open TSDB holds a file descriptor for each of its logs, head chunk files and block files. Prometheus panics in
@@ -108,6 +112,13 @@ func (b *descriptorBudget) recount(c *descriptorClaim, cuts bool) {
 	b.used, c.count = b.used+count-c.count, count
 }
 
+// beginTurn must be called when the TSDB has been opened, so that its replay does not count toward its turn.
+func (b *descriptorBudget) beginTurn(c *descriptorClaim) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	c.since = b.now()
+}
+
 // shed closes guests while the budget is exceeded. The caller must hold no lock of any tenant.
 func (b *descriptorBudget) shed() {
 	for more := true; more; {
@@ -131,7 +142,8 @@ func (b *descriptorBudget) guests(age time.Duration) (guests []*tenantDB) {
 	defer b.mu.Unlock()
 	now, room := b.now(), b.limit-b.limit/8 // The guests must always have some room.
 	for n, c := range b.claims {
-		if room -= max(c.count, grownDescriptors); room < 0 && n > 0 && now.Sub(c.since).Abs() >= age {
+		room -= max(c.count, grownDescriptors)
+		if room < 0 && n > 0 && c.tenant.id != tenant.System && now.Sub(c.since).Abs() >= age {
 			guests = append(guests, c.tenant)
 		}
 	}
@@ -171,6 +183,36 @@ func (inst *tsdbInstance) trackDescriptors() {
 	}
 }
 
+// acquireInTurn is like acquire, but ends the turn of a guest early if the tenant has no room. It is for requests
+// that visit all tenants once.
+func (t *tenantDB) acquireInTurn(ctx context.Context) (*tsdbInstance, error) {
+	inst, err := t.acquire(ctx)
+	for errors.Is(err, errNoDescriptors) && t.ing.descriptors.closeGuest(0) {
+		t.mu.Lock()
+		t.openErr = nil // Retry at once.
+		t.mu.Unlock()
+		inst, err = t.acquire(ctx)
+	}
+	return inst, err
+}
+
+// parkedState is what a parked tenant reports until its TSDB is open again.
+type parkedState struct {
+	lastAppend int64 // see appender.lastAppend
+	series     activeseries.Counts
+	unshipped  []ulid.ULID
+}
+
+// parkedSeries returns the series of a tenant whose TSDB is not open.
+func (t *tenantDB) parkedSeries() (counts activeseries.Counts) {
+	if parked := t.parked.Load(); parked != nil {
+		if counts = parked.series; t.ing.now().Sub(time.UnixMilli(parked.lastAppend)) >= activeseries.Window {
+			counts.Active = 0
+		}
+	}
+	return counts
+}
+
 // park closes the TSDB of a guest, unless it is in use.
 func (t *tenantDB) park() (closed bool) {
 	t.mu.Lock()
@@ -183,13 +225,18 @@ func (t *tenantDB) park() (closed bool) {
 	t.state = tenantClosing
 	t.mu.Unlock()
 
+	parked := &parkedState{lastAppend: inst.appender.lastAppend.Load()}
+	parked.series, _ = inst.appender.countSeries(context.Background(), activeseries.Request{Now: t.ing.now()})
+	for _, b := range inst.blocks.Unshipped(inst.db.Blocks()) {
+		parked.unshipped = append(parked.unshipped, b.Meta().ULID)
+	}
+	t.parked.Store(parked)
+
 	// The housekeeping must open the TSDB to upload its samples, even if no request does.
-	lastAppend := inst.appender.lastAppend.Load()
-	reopenAt := lastAppend + t.ing.cfg.IdleTimeout.Milliseconds()
-	if len(inst.blocks.Unshipped(inst.db.Blocks())) > 0 {
+	reopenAt := parked.lastAppend + t.ing.cfg.IdleTimeout.Milliseconds()
+	if len(parked.unshipped) > 0 {
 		reopenAt = t.ing.now().Add(guestTurn).UnixMilli()
 	}
-	t.lastAppendAtPark.Store(lastAppend)
 	t.reopenAt.Store(reopenAt)
 
 	if err := inst.closeClean(); err != nil {
@@ -203,7 +250,8 @@ func (t *tenantDB) park() (closed bool) {
 func (i *Ingester) CheckDescriptors() error {
 	if guests := len(i.descriptors.guests(0)); guests > 0 {
 		return health.AsWarning(fmt.Errorf("the open file limit leaves no room for the growth of %d tenants, whose "+
-			"requests must then take turns; raise ulimit -n and vm.max_map_count to 40 per tenant", guests))
+			"requests must then take turns; allow 40 open files (ulimit -n) and 60 memory maps (vm.max_map_count) per "+
+			"tenant", guests))
 	}
 	return nil
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/samples"
 )
 
@@ -70,6 +71,7 @@ func TestGrowingTenantsStayWithinDescriptorBudget(t *testing.T) {
 		}
 	}
 	require.Error(t, f.CheckDescriptors())
+	require.NoError(t, f.CheckWrites())
 
 	for n := range tenants {
 		retry(func() error {
@@ -81,6 +83,11 @@ func TestGrowingTenantsStayWithinDescriptorBudget(t *testing.T) {
 			return err
 		})
 	}
+	require.LessOrEqual(t, f.heldFiles(), limit, "queries must keep no descriptors")
+
+	f.await(func() bool { return f.FlushAll(t.Context()) == nil }) // The clock stands still, so no turn ends.
+	unshipped, _ := f.Unshipped()
+	require.Empty(t, unshipped)
 }
 
 func TestParkedTenantIsUploadedWithoutRequest(t *testing.T) {
@@ -90,6 +97,9 @@ func TestParkedTenantIsUploadedWithoutRequest(t *testing.T) {
 	require.Equal(t, ms(testStart), f.ShippedUpTo())
 	tenants, _ := f.Unshipped()
 	require.Equal(t, []string{"a"}, tenants)
+	_, usage, err := f.Usage(t.Context(), tenant.Selection{}, 0, "")
+	require.NoError(t, err)
+	require.EqualValues(t, 1, usage[0].Series-usage[0].IdleSeries)
 
 	f.clock.advance(f.Ingester.cfg.IdleTimeout)
 	f.housekeep(t.Context())

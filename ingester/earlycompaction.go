@@ -12,7 +12,7 @@ import (
 // appends unless isolation is enabled.
 
 const (
-	// earlyCutInterval aligns the ends of early blocks, so that all replicas write the same ranges and chunks.
+	// earlyCutInterval aligns the ends of early blocks, so that replicas with equal series write equal chunks.
 	earlyCutInterval = 30 * time.Minute
 	// earlyMargin is the time range that stays in the head, so that late samples can be appended in order.
 	earlyMargin = 15 * time.Minute

@@ -69,7 +69,7 @@ func (i *Ingester) flush(ctx context.Context, tenantID string, wait bool, slot *
 	if t == nil {
 		return res, errkind.New(errkind.NotFound, "tenant %q has no data on this ingester", tenantID)
 	}
-	inst, err := t.acquire(ctx)
+	inst, err := t.acquireInTurn(ctx)
 	if err != nil {
 		return res, err
 	}
@@ -130,7 +130,7 @@ func (i *Ingester) FlushHandler() http.Handler {
 			ids = nil
 			for _, t := range i.tenants.all() {
 				// All other tenants are completely in the bucket.
-				if t.currentState() != tenantClosed || !isIdle(t.dir) {
+				if t.currentState() != tenantClosed || t.shippedUpTo.Load() != everythingShipped {
 					ids = append(ids, t.id)
 				}
 			}

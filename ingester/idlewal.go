@@ -7,11 +7,16 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/prometheus/prometheus/tsdb/fileutil"
 	"github.com/prometheus/prometheus/tsdb/wlog"
 
 	"github.com/duramendb/duramen/ingester/wal"
 	"github.com/duramendb/duramen/internal/fsutil"
 )
+
+// logDirs holds the samples that are not in a block. They must be discarded in this order. After a crash, logs without
+// head chunks are replayed in full, and head chunks without logs are ignored.
+var logDirs = []string{wal.HeadChunksDirName, wlog.WblDirName, wal.DirName}
 
 // discardedDir returns the directory that holds a tenant's discarded WAL until it is deleted.
 func discardedDir(dir string) string { return filepath.Join(dir, "discarded") }
@@ -42,9 +47,7 @@ func discardWALDirs(dir string) error {
 		return fmt.Errorf("discard WAL: %w", err)
 	}
 
-	// The order matters after a crash. Logs without head chunks are replayed in full, and head
-	// chunks without logs are ignored.
-	for _, name := range []string{wal.HeadChunksDirName, wlog.WblDirName, wal.DirName} {
+	for _, name := range logDirs {
 		err := os.Rename(filepath.Join(dir, name), filepath.Join(to, name))
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("discard WAL: %w", err)
@@ -67,4 +70,13 @@ func createWALDir(dir string) error {
 // in the bucket, so the ingester need not open its TSDB at startup.
 func isIdle(dir string) bool {
 	return !fsutil.Exists(filepath.Join(dir, wal.DirName)) && !fsutil.Exists(discardedDir(dir))
+}
+
+// logBytes returns the size of the logs and the head chunk files. Head.Size would race with the creation of the WBL.
+func (t *tenantDB) logBytes() (n int64) {
+	for _, name := range logDirs {
+		size, _ := fileutil.DirSize(filepath.Join(t.dir, name)) // A file can vanish during the count.
+		n += size
+	}
+	return n
 }

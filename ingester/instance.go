@@ -139,6 +139,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	t.trackStartTimestamps(inst.storesST && limits.StartTimestamps(t.id))
 	ing.oldBlocks.recount(inst)
 	ing.descriptors.recount(&t.descriptors, inst.appender.hasFullChunks())
+	ing.descriptors.beginTurn(&t.descriptors)
 	ing.metrics.openTenants.Inc()
 	ing.maintenance.gc.update(0, 1)
 	if inst.report.HasCorruption() {

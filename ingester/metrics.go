@@ -190,7 +190,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 		if n := inst.appender.writers.count(); n > 0 {
 			ch <- prometheus.MustNewConstMetric(c.severalWriters, prometheus.GaugeValue, float64(n), inst.tenant.id)
 		}
-		logBytes += head.Size()
+		logBytes += inst.tenant.logBytes()
 		if mint := head.MinTime(); mint != math.MaxInt64 {
 			longest = max(longest, head.MaxTime()-mint)
 		}
@@ -201,6 +201,13 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 		}
 	}
 
+	for _, t := range c.ing.tenants.all() {
+		if parked := t.parked.Load(); parked != nil {
+			for _, id := range parked.unshipped {
+				unshipped, age = unshipped+1, max(age, c.ing.now().Sub(id.Timestamp()))
+			}
+		}
+	}
 	send(c.series, float64(series))
 	send(c.head, float64(longest)/1000)
 	send(c.blocks, float64(blocks))

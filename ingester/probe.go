@@ -22,7 +22,7 @@ func (i *Ingester) Probe(ctx context.Context, tenantID string, probes []ingester
 		return found, err
 	}
 	t.mu.Lock()
-	idle := t.state == tenantClosed && t.openErr == nil && t.lastAppendAtPark.Load() == 0
+	idle := t.state == tenantClosed && t.openErr == nil && t.parked.Load() == nil
 	t.mu.Unlock()
 	if idle {
 		return found, nil

@@ -50,7 +50,7 @@ func (i *Ingester) push(
 	// Track the write only from here on, because starting, stopping and draining are not faults.
 	write := i.writes.Begin()
 	defer func() {
-		if errors.Is(err, errSwitchingST) || errors.Is(err, errDeletedSamples) {
+		if errors.Is(err, errSwitchingST) || errors.Is(err, errDeletedSamples) || errors.Is(err, errNoDescriptors) {
 			write.Pause() // One tenant's limit is not a fault of this ingester.
 			return
 		}

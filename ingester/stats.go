@@ -58,8 +58,8 @@ func (i *Ingester) TenantStats() []TenantStats {
 	return out
 }
 
-// UserStats returns the number of active series and the ingestion rates of a tenant. If the
-// tenant's TSDB is closed, the tenant has no active series, and the TSDB stays closed.
+// UserStats returns the number of active series and the ingestion rates of a tenant. It does not open
+// a closed TSDB.
 //
 // UserStats returns an errkind.Unavailable error while the ingester is starting or stopping, and an
 // errkind.Gone error if the tenant is marked for deletion.
@@ -80,6 +80,7 @@ func (t *tenantDB) stats(now time.Time) TenantStats {
 	s.SamplesPerSecond, s.LastAppend = t.rate.Add(0, now)
 	inst := t.tryAcquire()
 	if inst == nil {
+		s.Series = t.parkedSeries().InMemory
 		return s
 	}
 	defer inst.release()

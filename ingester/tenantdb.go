@@ -56,8 +56,7 @@ type tenantDB struct {
 	// milliseconds, or 0 for never.
 	reopenAt    atomic.Int64
 	descriptors descriptorClaim
-	// lastAppendAtPark keeps appender.lastAppend from park to the next open, and is otherwise 0.
-	lastAppendAtPark atomic.Int64
+	parked      atomic.Pointer[parkedState] // set from park until the next open
 	// shipRequests counts the rounds of shipLoop that have not finished for this tenant.
 	shipRequests atomic.Int64
 	// compactionRequests counts the rounds of housekeeping whose head compaction has not finished.
@@ -198,6 +197,8 @@ func (t *tenantDB) endTransition(s tenantState, inst *tsdbInstance, err error) {
 	t.sealing.Store(false)
 	if s == tenantClosed {
 		t.ing.descriptors.release(&t.descriptors)
+	} else {
+		t.parked.Store(nil)
 	}
 	if err != nil {
 		t.retryAt = t.ing.now().Add(openRetryDelay)
@@ -216,7 +217,7 @@ func (t *tenantDB) open(ctx context.Context) {
 		t.ing.descriptors.waitLog.Do(func() {
 			t.ing.log.Warn("tenant must wait for its TSDB", "tenant", t.id, "err", err)
 		})
-		if !isIdle(t.dir) {
+		if t.shippedUpTo.Load() != everythingShipped {
 			t.reopenAt.Store(t.ing.now().Add(guestTurn).UnixMilli())
 		}
 		t.endTransition(tenantClosed, nil, err)

@@ -1,6 +1,7 @@
 package ingester
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -181,12 +182,21 @@ func (s *tenantSet) start(ctx context.Context) error {
 		return err
 	}
 
-	g, ctx := errgroup.WithContext(ctx)
-	g.SetLimit(openConcurrency)
+	// The largest tenants are opened first, so that they keep their file descriptors, and do not delay the end.
+	var tenants []*tenantDB
+	logBytes := map[*tenantDB]int64{}
 	for _, id := range ids {
 		s.mu.Lock()
 		t := s.addLocked(id)
 		s.mu.Unlock()
+		record, _ := t.inventory.read() // The open reports any error.
+		tenants, logBytes[t] = append(tenants, t), record.logBytes()
+	}
+	slices.SortStableFunc(tenants, func(a, b *tenantDB) int { return cmp.Compare(logBytes[b], logBytes[a]) })
+
+	g, ctx := errgroup.WithContext(ctx)
+	g.SetLimit(openConcurrency)
+	for _, t := range tenants {
 		if isIdle(t.dir) && t.matchesInventory() {
 			t.reopenAt.Store(s.ing.now().Add(firstRetentionCheck).UnixMilli())
 			continue

@@ -10,12 +10,13 @@ import (
 
 // This file has the steps of a head compaction that must not overlap an append.
 
-// prepareCompaction gives a large TSDB its out-of-order window, because a push could not do that until the end of a
-// long compaction. The caller must hold headCompactor.lock.
+// prepareCompaction gives the TSDB its out-of-order window if the compaction may take long, because a push could
+// not do that until its end. The caller must hold headCompactor.lock.
 func (a *appender) prepareCompaction() error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.outOfOrder || a.broken != nil || a.db.Head().NumSeries() < minEarlySeries {
+	const quickSeries = 2000
+	if a.outOfOrder || a.broken != nil || a.db.Head().NumSeries() < quickSeries && !a.inst.reads.hasOlder(0) {
 		return nil
 	}
 	return a.configure(a.window, true)
@@ -111,9 +112,10 @@ func (a *appender) releaseMemory() {
 	a.limiter.ForgetDeleted()
 }
 
-// seriesEndedBefore returns the number of series that a compaction of the samples before t would free.
+// seriesEndedBefore returns the number of series that a compaction of the samples before t would free. It is too
+// low if the TSDB is closing.
 func (a *appender) seriesEndedBefore(t int64) int {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.limiter.EndedBefore(t, a.tenant.ing.now())
+	a.betweenAppends(a.limiter.ForgetDeleted)
+	n, _ := a.limiter.EndedBefore(a.inst.closing, &a.mu, t, a.tenant.ing.now())
+	return n
 }

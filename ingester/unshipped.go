@@ -26,7 +26,7 @@ func (i *Ingester) TenantUnshipped(tenantID string) (ingesterapi.Unshipped, erro
 	if inst == nil {
 		if t.shippedUpTo.Load() != everythingShipped {
 			return u, errkind.New(errkind.Unavailable,
-				"the TSDB of the tenant is being opened and may have samples that are not uploaded yet")
+				"the TSDB of the tenant is not open and may have samples that are not uploaded yet")
 		}
 		return u, nil
 	}

@@ -71,11 +71,11 @@ func (i *Ingester) Usage(
 	return since, all, nil
 }
 
-// countSeries counts the tenant's series. A closed tenant has none.
+// countSeries counts the tenant's series. An idle tenant has none.
 func (t *tenantDB) countSeries(ctx context.Context, req activeseries.Request) (activeseries.Counts, error) {
 	inst := t.tryAcquire()
 	if inst == nil {
-		return activeseries.Counts{}, nil
+		return t.parkedSeries(), nil
 	}
 	defer inst.release()
 	counts, err := inst.appender.countSeries(ctx, req)

@@ -237,8 +237,8 @@ func (t *Tracker) expire(p *page, at tick) {
 	}
 }
 
-// resolve reads the times of the replayed series of a page. That is slow, so it is done only on demand, when most
-// of them have received a new sample. The arrival time is unknown, so the last timestamp replaces it.
+// resolve reads the times of the replayed series of a page. That is slow, so it is done only on demand. A series
+// that has received a new sample by then needs no read. The last timestamp replaces the arrival time.
 func (t *Tracker) resolve(p *page) {
 	for i := range members(p.replayed) {
 		last, stale := t.head.lastSample(storage.SeriesRef(p.number*pageSize + i))
@@ -251,20 +251,6 @@ func (t *Tracker) resolve(p *page) {
 		}
 	}
 	p.replayed = 0
-}
-
-// WrittenSince returns the number of series that have a sample at or after a timestamp.
-func (t *Tracker) WrittenSince(timestamp int64) (n int) {
-	since := tickOf(timestamp)
-	for _, p := range t.pages {
-		t.resolve(p)
-		for i := range members(p.inHead) {
-			if p.entries[i].last >= since {
-				n++
-			}
-		}
-	}
-	return n
 }
 
 // OfMetric returns the totals of one metric.

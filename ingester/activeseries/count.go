@@ -15,7 +15,7 @@ import (
 )
 
 // pagesPerLock limits how long a count delays the writes of its tenant.
-const pagesPerLock = 256
+const pagesPerLock = 64
 
 // Counts holds the numbers of owned series. A series stays in the head for a while after the ring has moved it to
 // another ingester, and must not count twice.
@@ -34,34 +34,59 @@ type Request struct {
 	Label string
 }
 
-// Count counts the series of the head. lock must be the lock that guards t, and the caller must not hold it.
-func (t *Tracker) Count(ctx context.Context, lock sync.Locker, req Request) (counts Counts, err error) {
+// visit calls f for each page while it holds lock, which must be the lock that guards t. It releases the lock
+// regularly, so the pages are not from one moment.
+func (t *Tracker) visit(ctx context.Context, lock sync.Locker, f func(*page)) error {
 	lock.Lock()
 	pages := slices.Collect(maps.Values(t.pages))
 	lock.Unlock()
 
-	active := map[uint64]uint64{} // by page number
 	for group := range slices.Chunk(pages, pagesPerLock) {
 		if err := ctx.Err(); err != nil {
-			return counts, err
+			return err
 		}
 		lock.Lock()
-		t.setOwner(req.Owner)
 		for _, p := range group {
-			if !req.Now.IsZero() {
-				t.SetTime(req.Now)
-				t.expire(p, tickOf(math.MinInt64))
-			}
-			t.place(p)
-			counts.InMemory += uint64(bits.OnesCount64(p.owned))
-			counts.Active += uint64(bits.OnesCount64(p.owned & p.active))
-			if req.Label != "" {
-				active[p.number] = p.owned & p.active
+			if p.inHead != 0 { // Otherwise, it was deleted in the meantime.
+				f(p)
 			}
 		}
 		lock.Unlock()
 	}
-	if req.Label != "" {
+	return nil
+}
+
+// EndedBefore returns the number of series that have no sample at or after a timestamp. See Count for lock.
+func (t *Tracker) EndedBefore(ctx context.Context, lock sync.Locker, timestamp int64, now time.Time) (n int, _ error) {
+	err := t.visit(ctx, lock, func(p *page) {
+		t.SetTime(now)
+		t.resolve(p)
+		for i := range members(p.inHead) {
+			if p.entries[i].last < tickOf(timestamp) {
+				n++
+			}
+		}
+	})
+	return n, err
+}
+
+// Count counts the series of the head. lock must be the lock that guards t, and the caller must not hold it.
+func (t *Tracker) Count(ctx context.Context, lock sync.Locker, req Request) (counts Counts, err error) {
+	active := map[uint64]uint64{} // by page number
+	err = t.visit(ctx, lock, func(p *page) {
+		if !req.Now.IsZero() {
+			t.SetTime(req.Now)
+			t.expire(p, tickOf(math.MinInt64))
+		}
+		t.setOwner(req.Owner)
+		t.place(p)
+		counts.InMemory += uint64(bits.OnesCount64(p.owned))
+		counts.Active += uint64(bits.OnesCount64(p.owned & p.active))
+		if req.Label != "" {
+			active[p.number] = p.owned & p.active
+		}
+	})
+	if err == nil && req.Label != "" {
 		counts.ByValue, err = t.countByValue(ctx, req.Label, active)
 	}
 	return counts, err

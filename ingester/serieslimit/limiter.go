@@ -26,7 +26,7 @@ const (
 	// series can take its place. It must still not lose its samples.
 	lateFactor = 2
 	// A head holds at most inHeadFactor times the limit plus inHeadBase series, active or not. That is enough for a
-	// tenant at its limit whose series live five minutes, because ended series leave the head within an hour.
+	// tenant at its limit whose series live five minutes, because ended series usually leave within 50 minutes.
 	inHeadFactor, inHeadBase = 10, 10_000
 )
 
@@ -50,8 +50,8 @@ type Memory interface {
 	SampleBudget() int64
 }
 
-// Limiter holds the series of one open TSDB, whose tsdb.SeriesLifecycleCallback it must be. Only PostDeletion and
-// Bytes are safe for concurrent use. The lock of the TSDB's appends must guard all other calls.
+// Limiter holds the series of one open TSDB, whose tsdb.SeriesLifecycleCallback it must be. PostDeletion,
+// Bytes, Count and EndedBefore are safe for concurrent use. The lock of the appends must guard all other calls.
 type Limiter struct {
 	tenantID string
 	limits   Limits
@@ -243,11 +243,9 @@ func (l *Limiter) Count(ctx context.Context, lock sync.Locker, req activeseries.
 	return l.active.Count(ctx, lock, req)
 }
 
-// EndedBefore returns the number of series in the head that have no sample at or after t.
-func (l *Limiter) EndedBefore(t int64, now time.Time) int {
-	l.ForgetDeleted()
-	l.active.SetTime(now)
-	return l.series - l.active.WrittenSince(t)
+// EndedBefore returns the number of series in the head that have no sample at or after t. See Count for lock.
+func (l *Limiter) EndedBefore(ctx context.Context, lock sync.Locker, t int64, now time.Time) (int, error) {
+	return l.active.EndedBefore(ctx, lock, t, now)
 }
 
 // PreCreation implements tsdb.SeriesLifecycleCallback. Admit has already checked the series.

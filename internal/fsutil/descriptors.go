@@ -42,12 +42,12 @@ func Descriptors() (open, limit int, err error) {
 const tsdbEighths, connectionEighths = 6, 1
 
 // TSDBDescriptors returns the number of file descriptors that the TSDBs of an ingester may hold. Most of their files
-// are mapped into memory, so the kernel's limit on memory maps applies too.
+// are mapped into memory twice, so the kernel's limit on memory maps applies too.
 func TSDBDescriptors() int {
 	n := descriptorShare(tsdbEighths)
 	text, _ := os.ReadFile("/proc/sys/vm/max_map_count") // Only Linux has this limit.
 	if maps, err := strconv.Atoi(strings.TrimSpace(string(text))); err == nil {
-		n = min(n, maps-maps/8)
+		n = min(n, maps/2)
 	}
 	return n
 }

@@ -84,7 +84,7 @@ func (in *inputs) parameters() (all []parameter) {
 
 	// docs/evaluate/benchmarks.md, "Production load".
 	source = "make bench NAME=load"
-	add(&m.newSeriesUs, "measured.new-series-us", 60, "CPU microseconds per replica to create and flush a series.")
+	add(&m.newSeriesUs, "measured.new-series-us", 170, "CPU microseconds per replica to write and compact a series.")
 	add(&m.tenantBytes, "measured.tenant-bytes", 480_000, "Bytes of memory per tenant and replica, without series.")
 
 	// docs/evaluate/benchmarks.md, "Ingestion with replication factor 3", row "all".
