@@ -49,11 +49,12 @@ func (d *Distributor) CheckLimits() error {
 		if tenants == 0 {
 			return nil
 		}
-		return fmt.Errorf("samples are being rejected because the limit %s is exceeded (affected tenants: %d); see "+
+		return fmt.Errorf("samples are being rejected because %s is exceeded (affected tenants: %d); see "+
 			"the Tenants page of the web UI", limit, tenants)
 	}
-	return health.AsWarning(errors.Join(describe("ingestion_rate", rateLimited),
-		describe("max_global_series_per_user or max_series_per_metric", seriesLimited)))
+	return health.AsWarning(errors.Join(describe("the limit ingestion_rate", rateLimited),
+		describe("the limit max_global_series_per_user or max_series_per_metric, or the share of an ingester's memory,",
+			seriesLimited)))
 }
 
 // CheckStreams is the health check that warns after several streams were stored as one series. Like CheckLimits,

@@ -36,8 +36,9 @@ type appender struct {
 	// maxTime is the highest timestamp that was appended in order. The head's own maximum time is
 	// not suitable, because truncation also raises it.
 	maxTime atomic.Int64
-	// newestRejected is the highest timestamp that a series limit has rejected.
-	newestRejected atomic.Int64
+	// newestRejected is the highest timestamp that a series limit has rejected. shortOfMemoryAt is the last time
+	// at which the cause was the ingester's memory.
+	newestRejected, shortOfMemoryAt atomic.Int64
 	// oooPending is set if samples were appended out of order since the last out-of-order
 	// compaction.
 	oooPending   atomic.Bool
@@ -60,7 +61,7 @@ type appender struct {
 	limiter     *serieslimit.Limiter
 	limitsEpoch uint64
 	window      time.Duration // the tenant's out-of-order window at limitsEpoch
-	// outOfOrder is true once the TSDB has that window. Many tenants never need it. See recovery.Result.OutOfOrder.
+	// outOfOrder is true once the TSDB has that window. Many tenants never need it. See requireOutOfOrder.
 	outOfOrder bool
 	exemplars  exemplarBuffer
 	// minValidTime is the minimum timestamp for in-order samples. Unlike the head's own value, it

@@ -40,7 +40,8 @@ const (
 )
 
 // errNoDescriptors means that a TSDB must wait for its turn. See descriptorBudget.
-var errNoDescriptors = errors.New("too many open files for another tenant; the operator can raise ulimit -n")
+var errNoDescriptors = errors.New(
+	"the ingester has too few file descriptors, so its tenants take turns; retry later, or raise ulimit -n")
 
 // descriptorBudget divides file descriptors among the open TSDBs. It is safe for concurrent use.
 type descriptorBudget struct {

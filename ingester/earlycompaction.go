@@ -16,6 +16,9 @@ const (
 	earlyCutInterval = 30 * time.Minute
 	// earlyMargin is the time range that stays in the head, so that late samples can be appended in order.
 	earlyMargin = 15 * time.Minute
+	// A tenant that is short of memory cannot wait that long. It may use this interval and margin instead, at most once
+	// per earlyCutInterval.
+	urgentCutInterval, urgentMargin = time.Minute, 2 * time.Minute
 	// An early compaction must free minEarlySeries, and one in minEarlyFraction of the series in the head. Otherwise
 	// it is not worth another block.
 	minEarlySeries, minEarlyFraction = 2000, 4
@@ -39,13 +42,17 @@ func (c *headCompactor) earlyCut() (cut int64, margin time.Duration, ok bool) {
 	if head.NumSeries() < uint64(ing.minEarlySeries) || head.MinTime() > a.maxTime.Load() {
 		return 0, 0, false
 	}
-	// The head accepts samples for an hour. A shorter out-of-order window could not replace that.
-	if margin = earlyMargin; ing.limits.OutOfOrderTimeWindow(c.tenant.id) < blockRange/2 {
-		margin = blockRange / 2
+	now, interval, margin := ing.now(), earlyCutInterval, earlyMargin
+	recent := func(t *atomic.Int64) bool { return now.Sub(time.UnixMilli(t.Load())).Abs() < earlyCutInterval }
+	switch {
+	case ing.limits.OutOfOrderTimeWindow(c.tenant.id) < blockRange/2:
+		margin = blockRange / 2 // The head accepts samples for an hour. A shorter window could not replace that.
+	case recent(&a.shortOfMemoryAt) && !recent(&c.lastFlush):
+		interval, margin = urgentCutInterval, urgentMargin
 	}
 	// Rejected samples count, because the ended series may be the cause of the rejection.
-	newest := min(max(a.maxTime.Load(), a.newestRejected.Load()), ing.now().UnixMilli())
-	cut = time.UnixMilli(newest).Add(-margin).Truncate(earlyCutInterval).UnixMilli()
+	newest := min(max(a.maxTime.Load(), a.newestRejected.Load()), now.UnixMilli())
+	cut = time.UnixMilli(newest).Add(-margin).Truncate(interval).UnixMilli()
 	return cut, margin, head.MinTime() < cut
 }
 

@@ -128,6 +128,39 @@ func TestTenantRecoversAlthoughAllWritesAreRejected(t *testing.T) {
 	require.Empty(t, replacement().Rejected)
 }
 
+func TestSpikeLeavesShortMemoryWithinMinutes(t *testing.T) {
+	f := newMemoryFixture(t)
+	f.minEarlySeries = 20
+	f.grow("a", 5000)
+	for range 4 {
+		f.clock.advance(time.Minute)
+		f.grow("a", 10)
+		f.housekeep(t.Context())
+	}
+	require.EqualValues(t, 10, f.openInstance().db.Head().NumSeries())
+
+	// A lasting spike must not cause a block every few minutes.
+	for range 10 {
+		f.clock.advance(time.Minute)
+		f.push(churn{active: 5000, life: 1}.scrape(f.now(), 0))
+		f.housekeep(t.Context())
+	}
+	require.Len(t, f.openInstance().db.Blocks(), 1)
+}
+
+func TestSenderThatIsBehindCausesNoEarlyCompaction(t *testing.T) {
+	f, late := newFixture(t), churn{active: 100, life: 100}
+	f.minEarlySeries = 1
+	f.push(late.scrape(testStart.Add(-50*time.Minute), 0))
+	f.pushAt("a", 0)
+	f.housekeep(t.Context())
+	require.Empty(t, f.openInstance().db.Blocks())
+
+	f.clock.advance(3 * time.Minute)
+	f.housekeep(t.Context())
+	require.NotEmpty(t, f.openInstance().db.Blocks(), "the sender has stopped")
+}
+
 func TestOnlyBacklogWaitsForEarlyCompaction(t *testing.T) {
 	for _, behind := range []time.Duration{0, time.Hour} {
 		f, c := newFixture(t), churn{active: 30, life: 3, markers: true}

@@ -108,7 +108,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	}
 	opened, err := recovery.Open(ctx, recovery.Options{
 		Dir: t.dir, Log: ing.log.With("tenant", t.id), SyncFailed: unsynced, TSDB: options,
-		Snapshot: recorded.Snapshot,
+		Snapshot: recorded.Snapshot, DeferOutOfOrder: true,
 	})
 	if err != nil {
 		if unsynced {

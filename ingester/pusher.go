@@ -87,6 +87,7 @@ func (p *pusher) end() {
 	}
 
 	if t := p.appender.tenant; p.memoryErr != nil {
+		p.appender.shortOfMemoryAt.Store(t.ing.now().UnixMilli())
 		t.ing.memory.logRejection(t.id, p.memoryErr)
 	}
 	p.ctx, p.b, p.r, p.outcomes, p.memoryErr = nil, nil, nil, nil, nil

@@ -9,7 +9,7 @@ import (
 
 // minSnapshotBytes is the size of the logs from which a head is saved at shutdown. Smaller logs are replayed faster
 // than a snapshot is written, verified and loaded.
-const minSnapshotBytes = 512 << 10
+const minSnapshotBytes = 128 << 10
 
 // snapshotBytesPerSeries is a generous estimate for the labels and the newest chunk of a series.
 const snapshotBytesPerSeries = 1 << 10

@@ -112,10 +112,15 @@ func (a *appender) releaseMemory() {
 	a.limiter.ForgetDeleted()
 }
 
-// seriesEndedBefore returns the number of series that a compaction of the samples before t would free. It is too
-// low if the TSDB is closing.
+// seriesEndedBefore returns the number of ended series that a compaction of the samples before t would free. It is
+// too low if the TSDB is closing.
 func (a *appender) seriesEndedBefore(t int64) int {
+	// Beside current samples, a series that still receives old ones has not ended. Its sender is behind.
+	now, quiet := a.tenant.ing.now(), time.Duration(0)
+	if a.maxTime.Load() >= now.Add(-backlogLead).UnixMilli() {
+		quiet = 2 * time.Minute
+	}
 	a.betweenAppends(a.limiter.ForgetDeleted)
-	n, _ := a.limiter.EndedBefore(a.inst.closing, &a.mu, t, a.tenant.ing.now())
+	n, _ := a.limiter.EndedBefore(a.inst.closing, &a.mu, t, now, quiet)
 	return n
 }

@@ -135,7 +135,7 @@ func TestCostStatesAssumptionsAndSources(t *testing.T) {
 
 func TestCostRejectsInvalidInput(t *testing.T) {
 	for _, arg := range []string{
-		"-churn=-1", "-tenants=0", "-tenants=2e6",
+		"-churn=-1", "-tenants=0", "-tenants=2e6", "-tenants=2.5",
 		"-series=0", "-series=1.5", "-series=1e300", "-series=many", "-zones=0", "-zones=2", "-scrape-interval=0",
 		"-scrape-interval=2y", "-retention=0s", "-retention=13m", "-pack-blocks-after=-24h", "-pack-blocks-after=14m",
 		"-price.core=-1", "-price.bucket=NaN", "-measured.plain-bytes=Inf", "-assume.utilization=0",

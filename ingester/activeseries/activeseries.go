@@ -42,9 +42,9 @@ func tickOf(ms int64) tick {
 	return tick(min(max(ms/tickLength.Milliseconds(), math.MinInt32/2), math.MaxInt32/2))
 }
 
-// Totals counts the active series of a head or of one metric.
+// Totals counts the series of a head or of one metric.
 type Totals struct {
-	Active int
+	InHead, Active int
 	// Owned is the part of Active that the ring places on this ingester. It is exact only after Tracker.Place.
 	Owned int
 }
@@ -52,8 +52,7 @@ type Totals struct {
 type metric struct {
 	Totals
 
-	name   string
-	inHead int
+	name string
 }
 
 // entry describes one series.
@@ -200,7 +199,8 @@ func (t *Tracker) Remove(ref storage.SeriesRef) {
 		t.setActive(p, i, false)
 	}
 	m := p.entries[i].metric
-	if m.inHead--; m.inHead == 0 {
+	t.InHead--
+	if m.InHead--; m.InHead == 0 {
 		delete(t.metrics, m.name)
 	}
 	p.entries[i] = entry{}
@@ -344,7 +344,8 @@ func (t *Tracker) add(ref storage.SeriesRef, m *metric) (_ *page, i uint64) {
 	}
 	p.inHead |= 1 << i
 	p.entries[i].metric = m
-	m.inHead++
+	t.InHead++
+	m.InHead++
 	return p, i
 }
 

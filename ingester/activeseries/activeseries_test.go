@@ -90,7 +90,7 @@ func TestCountsMatchModel(t *testing.T) {
 		require.ElementsMatch(t, want.ByValue, got.ByValue, round)
 		got.ByValue = want.ByValue
 		require.Equal(t, want, got, round)
-		require.Equal(t, Totals{all, int(want.Active)}, tracker.Totals, round)
+		require.Equal(t, Totals{len(written), all, int(want.Active)}, tracker.Totals, round)
 		require.EqualValues(t, want.ByValue[1].Value, tracker.OfMetric("m1").Owned, round)
 	}
 

@@ -56,13 +56,17 @@ func (t *Tracker) visit(ctx context.Context, lock sync.Locker, f func(*page)) er
 	return nil
 }
 
-// EndedBefore returns the number of series that have no sample at or after a timestamp. See Count for lock.
-func (t *Tracker) EndedBefore(ctx context.Context, lock sync.Locker, timestamp int64, now time.Time) (n int, _ error) {
+// EndedBefore returns the number of series that have no sample at or after a timestamp. It omits the series that were
+// written less than quiet ago and have no stale marker. See Count for lock.
+func (t *Tracker) EndedBefore(
+	ctx context.Context, lock sync.Locker, timestamp int64, now time.Time, quiet time.Duration,
+) (n int, _ error) {
+	before, quietSince := tickOf(timestamp), tickOf(now.Add(-quiet).UnixMilli())
 	err := t.visit(ctx, lock, func(p *page) {
 		t.SetTime(now)
 		t.resolve(p)
 		for i := range members(p.inHead) {
-			if p.entries[i].last < tickOf(timestamp) {
+			if e := &p.entries[i]; e.last < before && (e.arrived <= quietSince || p.stale>>i&1 != 0) {
 				n++
 			}
 		}

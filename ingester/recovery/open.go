@@ -38,6 +38,9 @@ type Options struct {
 	// SyncFailed must be set if a wal.Syncer has reported a failed sync for the tenant. Open then
 	// rewrites the newest WAL segments.
 	SyncFailed bool
+	// DeferOutOfOrder omits the out-of-order window unless a sample or an exemplar in the logs may need it. That saves
+	// the memory and the files of the out-of-order WAL until the caller sets the window with DB.ApplyConfig.
+	DeferOutOfOrder bool
 	// Snapshot is the result of WriteSnapshot at the end of the directory's previous use. If it is
 	// empty, Open replays the WAL.
 	Snapshot string
@@ -54,9 +57,7 @@ type Result struct {
 	Registry *prometheus.Registry
 	// MaxExemplars is the capacity of the exemplar storage of DB. It is at most 1 if the WAL has no exemplars.
 	MaxExemplars int64
-	// OutOfOrder is false if DB was opened without its out-of-order window, because the logs have no sample or
-	// exemplar that needs it. That saves the memory and the files of the out-of-order WAL. DB.ApplyConfig
-	// sets the window later.
+	// OutOfOrder is false if DB was opened without its out-of-order window. See Options.DeferOutOfOrder.
 	OutOfOrder bool
 	// SnapshotErr is the reason why the snapshot in Options.Snapshot was not used, or nil.
 	SnapshotErr error
@@ -152,7 +153,7 @@ func (r *Result) replay(ctx context.Context, o Options, logs *wal.Result) error 
 	if !logs.HasExemplars { // Most tenants have none.
 		options.MaxExemplars = min(options.MaxExemplars, 1)
 	}
-	if r.OutOfOrder = logs.HasExemplars || logs.HasOutOfOrder; !r.OutOfOrder {
+	if r.OutOfOrder = !o.DeferOutOfOrder || logs.HasExemplars || logs.HasOutOfOrder; !r.OutOfOrder {
 		options.OutOfOrderTimeWindow = 0
 	}
 	r.MaxExemplars = options.MaxExemplars

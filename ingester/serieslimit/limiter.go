@@ -243,9 +243,11 @@ func (l *Limiter) Count(ctx context.Context, lock sync.Locker, req activeseries.
 	return l.active.Count(ctx, lock, req)
 }
 
-// EndedBefore returns the number of series in the head that have no sample at or after t. See Count for lock.
-func (l *Limiter) EndedBefore(ctx context.Context, lock sync.Locker, t int64, now time.Time) (int, error) {
-	return l.active.EndedBefore(ctx, lock, t, now)
+// EndedBefore calls activeseries.Tracker.EndedBefore.
+func (l *Limiter) EndedBefore(
+	ctx context.Context, lock sync.Locker, t int64, now time.Time, quiet time.Duration,
+) (int, error) {
+	return l.active.EndedBefore(ctx, lock, t, now, quiet)
 }
 
 // PreCreation implements tsdb.SeriesLifecycleCallback. Admit has already checked the series.

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"math"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -175,6 +176,12 @@ func TestShareOfMemoryBoundsHistogramsWithoutLimit(t *testing.T) {
 	require.NoError(t, err)
 	_, err = h.CheckHistogram(0, 2<<20)
 	require.ErrorContains(t, err, "short of memory")
+}
+
+func TestLongLabelsReserveMemoryForTheirCompaction(t *testing.T) {
+	h := start(t, tenant.StaticLimits(tenant.Values{}))
+	require.NoError(t, h.write(labels.FromStrings("url", strings.Repeat("x", 4000)), 0, false))
+	require.Greater(t, h.Bytes(), int64(3*4000))
 }
 
 // BenchmarkRejection measures the cost of a new series for a tenant that is at its limit and has

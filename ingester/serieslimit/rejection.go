@@ -53,11 +53,12 @@ type cause struct {
 
 // rejections caches the parts of an Error, so that a rejection does not allocate.
 type rejections struct {
-	last      *Error
-	lastCause cause
-	lastAt    time.Time
-	largest   string // result of describeLargest
-	largestAt time.Time
+	last          *Error
+	lastCause     cause
+	lastAt        time.Time
+	largest       string // result of describeLargest
+	largestAt     time.Time
+	largestInHead bool
 }
 
 func (l *Limiter) configured(kind causeKind) int {
@@ -80,7 +81,7 @@ func (l *Limiter) rejectMemory() *Error {
 func (l *Limiter) reject(c cause) *Error {
 	r, reason := &l.rejections, ingesterapi.ReasonPerMetricSeriesLimit
 	if c.configured = l.configured(c.kind); c.kind != tooManyOfMetric {
-		reason, c.largest = ingesterapi.ReasonSeriesLimit, l.describeLargest()
+		reason, c.largest = ingesterapi.ReasonSeriesLimit, l.describeLargest(c.kind != tooManyOfTenant)
 	}
 	if r.lastAt = l.now; c != r.lastCause {
 		r.lastCause = c
@@ -89,10 +90,10 @@ func (l *Limiter) reject(c cause) *Error {
 	return r.last
 }
 
-// describeLargest lists the metrics with the most active series.
-func (l *Limiter) describeLargest() string {
+// describeLargest lists the metrics with the most active series, or with the most series in the head.
+func (l *Limiter) describeLargest(inHead bool) string {
 	r := &l.rejections
-	if l.now.Sub(r.largestAt).Abs() < largestMaxAge {
+	if l.now.Sub(r.largestAt).Abs() < largestMaxAge && inHead == r.largestInHead {
 		return r.largest
 	}
 
@@ -101,7 +102,11 @@ func (l *Limiter) describeLargest() string {
 	}
 	top := make([]ingesterapi.Count, 0, largestMetrics+1)
 	for name := range l.active.Metrics() {
-		metric := ingesterapi.Count{Name: name, Value: uint64(l.active.OfMetric(name).Active)}
+		totals := l.active.OfMetric(name)
+		metric := ingesterapi.Count{Name: name, Value: uint64(totals.Active)}
+		if inHead {
+			metric.Value = uint64(totals.InHead)
+		}
 		at, _ := slices.BinarySearchFunc(top, metric, largerFirst)
 		top = slices.Insert(top, at, metric)
 		top = top[:min(len(top), largestMetrics)]
@@ -111,7 +116,7 @@ func (l *Limiter) describeLargest() string {
 	for i, metric := range top {
 		texts[i] = fmt.Sprintf("%.*q (%d)", maxNameRunes, metric.Name, metric.Value)
 	}
-	r.largest, r.largestAt = strings.Join(texts, ", "), l.now
+	r.largest, r.largestAt, r.largestInHead = strings.Join(texts, ", "), l.now, inHead
 	return r.largest
 }
 
@@ -123,14 +128,15 @@ func (c *cause) describe() string {
 	case tooManyOfMetric:
 		subject, setting, largest = fmt.Sprintf("metric %.*q", maxNameRunes, c.metric), "max_series_per_metric", ""
 	case tooManyEnded:
-		series = fmt.Sprintf("%d active or recently ended series, which may be %d times the limit",
-			c.series, inHeadFactor)
+		series = fmt.Sprintf("%d active or recently ended series (at most %d times the limit plus %d)",
+			c.series, inHeadFactor, inHeadBase)
 	case tooLarge:
 		series = fmt.Sprintf("%d series that count as %d because of their size (labels and histogram buckets)",
 			c.series, (c.bytes-baseBytes)/bytesPerSeries)
 	case shortOfMemory:
 		return fmt.Sprintf("series limit exceeded: an ingester is short of memory, and the tenant has used its "+
-			"share with %d series (%s)%s; send fewer series, or ask the operator to add memory",
+			"share with %d active or recently ended series (%s)%s; stop sending the excess series, which then leave "+
+			"the memory within an hour, or ask the operator to add memory",
 			c.series, unitfmt.Bytes(c.bytes), largest)
 	}
 

@@ -48,6 +48,8 @@ const (
 // not safe for concurrent use.
 type headSize struct {
 	bytes int
+	// valueBytes is the length of the distinct label values, which a head compaction copies twice.
+	valueBytes int
 
 	// pairs counts the series of each label pair, and names counts the pairs of each label name. The
 	// keys are hashes, because a string would keep the labels of a deleted series in memory. A
@@ -87,6 +89,7 @@ func (s *headSize) addLabel(l labels.Label, delta int) {
 	name, sign := maphash.String(s.seed, l.Name)<<32, cmp.Compare(delta, 0)
 	if s.pairs.add(name|maphash.String(s.seed, l.Value)>>32, delta) {
 		s.bytes += sign * pairBytes
+		s.valueBytes += sign * len(l.Value)
 		if s.names.add(name, sign) {
 			s.bytes += sign * nameBytes
 		}
@@ -179,10 +182,12 @@ func (s *headSize) measureHistograms(ctx context.Context, head *tsdb.Head, reade
 	return postings.Err()
 }
 
-// Bytes estimates the memory of the tenant's series.
+// Bytes estimates the memory of the tenant's series, including the compaction that must free them.
 func (l *Limiter) Bytes() int64 { return l.bytes.Load() }
 
-func (l *Limiter) publishBytes() { l.bytes.Store(int64(l.size.bytes) + seriesBytes*int64(l.series)) }
+func (l *Limiter) publishBytes() {
+	l.bytes.Store(int64(l.size.bytes) + 2*int64(l.size.valueBytes) + seriesBytes*int64(l.series))
+}
 
 // HistogramBytes returns the size that a sample adds to its series. It is 0 for a small histogram,
 // and if both arguments are nil.

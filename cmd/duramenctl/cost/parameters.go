@@ -40,7 +40,7 @@ func (in *inputs) parameters() (all []parameter) {
 	source = sourceWorkload
 	add(&in.series, "series", million, "Number of active series, such as 1e7.")
 	add(&in.churn, "churn", 0, "Fraction of the series that is replaced per hour, such as 2 for pods of 30 minutes.")
-	add(&in.tenants, "tenants", 1, "Number of tenants. Each is assumed to use one node per zone.")
+	add(&in.tenants, "tenants", 1, "Number of tenants. Each adds a fixed amount of memory to each zone.")
 	add(&in.ruleEvaluations, "rule-evaluations", 1000,
 		"Rule evaluations per minute and million series. Each aggregates metrics of a tenant with 20,000 series.")
 	add(&in.dashboardQueries, "dashboard-queries", 100,
@@ -147,7 +147,10 @@ func (in *inputs) validate() error {
 		requirement string
 	}{
 		{in.series >= 1 && in.series == math.Trunc(in.series), "series", in.series, "must be a positive integer"},
-		{in.tenants >= 1 && in.tenants <= in.series, "tenants", in.tenants, "must be between 1 and -series"},
+		{
+			in.tenants >= 1 && in.tenants <= in.series && in.tenants == math.Trunc(in.tenants), "tenants", in.tenants,
+			"must be a positive integer, and at most -series",
+		},
 		{in.zones == 1 || in.zones == 3, "zones", in.zones, "must be 1 or 3, because no other layout is measured"},
 		{in.scrapeInterval > 0, "scrape-interval", duration.Text(in.scrapeInterval), "must be positive"},
 		{in.retention > 0, "retention", duration.Text(in.retention), "must be positive, such as 90d"},
