@@ -145,7 +145,7 @@ func TestOrders(t *testing.T) {
 	}
 	Sort(all, "tenant") // The map above is iterated in random order.
 	require.Equal(t, "Ab b ", names(Find(all, "B")))
-	require.Equal(t, Totals{Tenants: 4, Series: 19}, Sum(all))
+	require.Equal(t, Totals{Tenants: 4, ActiveSeries: 14, Series: 910}, Sum(all))
 }
 
 // BenchmarkTenants aggregates, filters and sorts 10,000 tenants in three zones.

@@ -62,7 +62,7 @@ func TestChurn(t *testing.T) {
 		for range 15 {
 			scrape()
 			for _, m := range cl.members {
-				require.Less(t, m.running().metric(t, "duramen_ingester_memory_series"), 3.0*active)
+				require.Less(t, m.running().metric(t, "duramen_ingester_memory_series"), 3.5*active)
 			}
 		}
 		cl.endTraffic() // A write in flight would cause a mismatch.

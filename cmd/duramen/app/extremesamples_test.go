@@ -74,6 +74,12 @@ func testExtremeSamples(t *testing.T, seed uint64) {
 		}
 	}
 	write(10, 15, 20, 25, 30, 35, 40, 45, 60, 70, 75, 80)
+	for i := range byte(80) { // A head with short logs gets no snapshot.
+		name := make([]byte, 1000)
+		_, _ = rand.NewChaCha8([32]byte{i}).Read(name)
+		res := e.push("/api/v1/push", "", fmt.Sprintf("filler_%x", name), 1, e.start.Add(80*time.Minute))
+		require.Equal(t, http.StatusOK, res.status, res.body)
+	}
 	restart()
 	require.InDelta(t, 1, e.metricSum("duramen_ingester_head_snapshots_total"), 0)
 	e.requireSamples("head snapshot")
