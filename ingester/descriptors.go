@@ -17,6 +17,7 @@ import (
 	"github.com/duramendb/duramen/ingester/activeseries"
 	"github.com/duramendb/duramen/ingester/recovery"
 	"github.com/duramendb/duramen/ingester/wal"
+	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -76,7 +77,8 @@ func (b *descriptorBudget) claim(c *descriptorClaim) error {
 			return errNoDescriptors
 		}
 	}
-	return nil
+	// Connections may still hold descriptors that were not reserved when they were opened.
+	return fsutil.RequireDescriptors()
 }
 
 func (b *descriptorBudget) tryClaim(c *descriptorClaim, count int) bool {
@@ -245,6 +247,14 @@ func (t *tenantDB) park() (closed bool) {
 	}
 	t.endTransition(tenantClosed, nil, nil)
 	return true
+}
+
+// ReservedDescriptors returns the number of file descriptors that the open TSDBs hold, or need for their growth.
+func (i *Ingester) ReservedDescriptors() int {
+	b := &i.descriptors
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return min(b.limit, b.used+len(b.claims)*(grownDescriptors-logDescriptors))
 }
 
 // CheckDescriptors is the health check that warns if the open file limit cannot cover the growth of all tenants.

@@ -16,11 +16,7 @@ const descriptorDir = "/proc/self/fd"
 
 // Descriptors returns the number of open file descriptors of this process, and their limit.
 func Descriptors() (open, limit int, err error) {
-	var rlimit unix.Rlimit
-	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &rlimit); err != nil {
-		return 0, 0, fmt.Errorf("failed to get the open file limit: %w", err)
-	}
-	limit = int(min(rlimit.Cur, math.MaxInt32))
+	limit = descriptorLimit()
 
 	// Since Linux 6.2 the size of the directory is the count, and reading it needs no descriptor.
 	if info, err := os.Stat(descriptorDir); err == nil && info.Size() > 0 {
@@ -37,9 +33,9 @@ func Descriptors() (open, limit int, err error) {
 	return len(entries), limit, nil
 }
 
-// The open file limit is divided so that no consumer can take the descriptors of another. The remaining eighth is
-// for files that are open only briefly, and for connections to peers and to the bucket.
-const tsdbEighths, connectionEighths = 6, 1
+// TSDBs and HTTP connections each have a limit, in eighths of the open file limit, and a common one. The last eighth
+// is for files that are open only briefly, and for connections to peers and to the bucket.
+const tsdbEighths, connectionEighths, commonEighths = 6, 4, 7
 
 // TSDBDescriptors returns the number of file descriptors that the TSDBs of an ingester may hold. Most of their files
 // are mapped into memory twice, so the kernel's limit on memory maps applies too.
@@ -52,15 +48,18 @@ func TSDBDescriptors() int {
 	return n
 }
 
-// ConnectionDescriptors returns the number of file descriptors that HTTP connections may hold.
-func ConnectionDescriptors() int { return descriptorShare(connectionEighths) }
+// ConnectionDescriptors returns the number of file descriptors that HTTP connections may hold while the given number
+// is reserved for TSDBs.
+func ConnectionDescriptors(reserved int) int {
+	return min(descriptorShare(connectionEighths), descriptorShare(commonEighths)-reserved)
+}
 
-func descriptorShare(eighths int) int {
-	_, limit, err := Descriptors()
-	if err != nil {
-		return math.MaxInt32 // The operating system does not report descriptors.
-	}
-	return limit / 8 * eighths
+func descriptorShare(eighths int) int { return descriptorLimit() / 8 * eighths }
+
+func descriptorLimit() int {
+	var rlimit unix.Rlimit
+	_ = unix.Getrlimit(unix.RLIMIT_NOFILE, &rlimit) // This fails only for invalid arguments.
+	return int(min(rlimit.Cur, math.MaxInt32))
 }
 
 // descriptorReserve is the number of file descriptors that must stay free. The

@@ -41,7 +41,7 @@ const (
 // A limit per IP address would not work behind a proxy. Package inflight limits the connections
 // that one client can keep busy.
 type connectionSet struct {
-	limit    int
+	limit    func() int
 	log      *slog.Logger
 	evicted  prometheus.Counter
 	logLimit rate.Sometimes
@@ -79,7 +79,7 @@ type connection struct {
 	chargePending bool // true if a timer will call chargeStreams
 }
 
-func newConnectionSet(limit int, log *slog.Logger, reg prometheus.Registerer) *connectionSet {
+func newConnectionSet(limit func() int, log *slog.Logger, reg prometheus.Registerer) *connectionSet {
 	evicted := promauto.With(reg).NewCounter(prometheus.CounterOpts{
 		Name: "duramen_http_evicted_connections_total",
 		Help: "Total number of connections without a running request that were closed to make room for others. An " +
@@ -114,13 +114,14 @@ func (l limitedListener) Accept() (net.Conn, error) {
 // add adds a new connection. If all other connections are busy, the returned connection is closed.
 func (s *connectionSet) add(tcp *net.TCPConn) *connection {
 	c := &connection{TCPConn: tcp, set: s}
+	limit := s.limit()
 	s.mu.Lock()
 	s.open++
 	c.idle = s.idle.PushBack(c)
-	full := s.open > s.limit
+	excess := min(s.open-limit, max(s.idle.Len()-1, 1)) // The limit can have fallen.
 	s.mu.Unlock()
 
-	if full {
+	for range excess {
 		s.evictOldest(&s.idle)
 	}
 	return c
@@ -141,7 +142,7 @@ func (s *connectionSet) evictOldest(from *list.List) {
 	s.evicted.Inc()
 	s.logLimit.Do(func() {
 		s.log.Warn("idle connection evicted by a connection limit", "address", c.RemoteAddr().String(),
-			"unfinished_header_bytes", c.idleBytes.Load(), "max_connections", s.limit)
+			"unfinished_header_bytes", c.idleBytes.Load(), "max_connections", s.limit())
 	})
 }
 

@@ -11,6 +11,7 @@ import (
 	"os"
 	"strings"
 	"syscall"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -24,8 +25,12 @@ import (
 // startServer serves h on a route for paths of one segment, and as the handler of unknown paths. The
 // header Client stands for a credential.
 func startServer(t *testing.T, maxConnections int, h http.HandlerFunc) *Server {
-	s := New(Config{ListenAddress: "127.0.0.1:0", MaxConnections: maxConnections}, slog.New(slog.DiscardHandler), nil)
+	return startLimitedServer(t, func() int { return maxConnections }, h)
+}
+
+func startLimitedServer(t *testing.T, maxConnections func() int, h http.HandlerFunc) *Server {
 	log := slog.New(slog.DiscardHandler)
+	s := New(Config{ListenAddress: "127.0.0.1:0", MaxConnections: maxConnections}, log, nil)
 	clientKey := func(r *http.Request) string { return r.Header.Get("Client") }
 	var err error
 	s.Handler, err = NewRouter(
@@ -80,6 +85,21 @@ func TestConnectionLimitEvictsOldestIdleConnection(t *testing.T) {
 	requireOK(t, newer)
 	close(finish)
 	requireOK(t, busy)
+}
+
+func TestFallingConnectionLimitEvictsExcess(t *testing.T) {
+	var calls atomic.Int32
+	s := startLimitedServer(t, func() int {
+		if calls.Add(1) <= 4 {
+			return 4
+		}
+		return 2
+	}, func(http.ResponseWriter, *http.Request) {})
+	for range 4 {
+		dial(t, s, "")
+	}
+	requireOK(t, dial(t, s, "GET / HTTP/1.1\r\nHost: a\r\n\r\n"))
+	require.InDelta(t, 3, testutil.ToFloat64(s.conns.evicted), 0)
 }
 
 func TestUnfinishedLargeHeadersAreLimited(t *testing.T) {
@@ -183,7 +203,7 @@ func TestWriteToSlowClientTimesOut(t *testing.T) {
 // net/http sends the buffered end of a response after the handler has returned.
 func TestEndOfResponseToStalledClientTimesOut(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
-		s := New(Config{MaxConnections: 1}, slog.New(slog.DiscardHandler), nil)
+		s := New(Config{}, slog.New(slog.DiscardHandler), nil)
 		s.Handler = http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})
 		conn, _ := net.Pipe()
 		defer time.AfterFunc(2*writeTimeout, func() { _ = conn.Close() }).Stop()

@@ -14,7 +14,7 @@ import (
 func TestErrorLogIsRateLimited(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		var out strings.Builder
-		s := New(Config{MaxConnections: 1}, slog.New(slog.NewTextHandler(&out, nil)), nil)
+		s := New(Config{}, slog.New(slog.NewTextHandler(&out, nil)), nil)
 		for range 1000 {
 			s.server.ErrorLog.Print("protocol error")
 		}

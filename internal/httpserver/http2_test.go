@@ -46,7 +46,7 @@ func TestTLSNegotiatesHTTP2OnlyIfRequired(t *testing.T) {
 	cert, key := authority.Issue(t, "server")
 	config := fmt.Appendf(nil, "tls_server_config: {cert_file: %q, key_file: %q}", cert, key)
 	require.NoError(t, os.WriteFile(file, config, 0o600))
-	s := New(Config{ListenAddress: "127.0.0.1:0", MaxConnections: 10, WebConfigFile: file},
+	s := New(Config{ListenAddress: "127.0.0.1:0", MaxConnections: func() int { return 10 }, WebConfigFile: file},
 		slog.New(slog.DiscardHandler), nil)
 	s.Handler = http.NotFoundHandler()
 	running := s.Service()

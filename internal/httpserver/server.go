@@ -37,8 +37,8 @@ type Config struct {
 	ListenAddress string
 	// WebConfigFile is an optional exporter-toolkit file that configures TLS and basic authentication.
 	WebConfigFile string
-	// MaxConnections limits the open connections. It must be positive.
-	MaxConnections int
+	// MaxConnections returns the current limit on open connections. It is called for each new connection.
+	MaxConnections func() int
 	// ShutdownDelay and ShutdownTimeout are the durations of the two phases of Drain.
 	ShutdownDelay   time.Duration
 	ShutdownTimeout time.Duration

@@ -37,20 +37,28 @@ func buildHTTP(a *App) (*service.Service, error) {
 		return nil, err
 	}
 
-	connections := min(cfg.MaxConnections, fsutil.ConnectionDescriptors())
 	a.inflight = inflight.New(inflight.Config{
-		MaxBytes: a.memory.Bytes(memory.Requests), MaxRequests: connections, TenantKey: auth.TenantKey,
+		MaxBytes: a.memory.Bytes(memory.Requests), MaxRequests: a.maxConnections(), TenantKey: auth.TenantKey,
 		Accounts: a.accounts,
 	}, auth.ClientKey, a.logger("http"), a.reg)
 	a.http = httpserver.New(httpserver.Config{
 		Listen:          a.host.Listen,
 		ListenAddress:   cfg.HTTPListenAddress,
 		WebConfigFile:   cfg.WebConfigFile,
-		MaxConnections:  connections,
+		MaxConnections:  a.maxConnections,
 		ShutdownDelay:   cfg.ShutdownDelay,
 		ShutdownTimeout: cfg.ShutdownTimeout,
 	}, a.logger("http"), a.reg)
 	return a.http.Service(), nil
+}
+
+// maxConnections returns the current limit on HTTP connections, which falls as the ingester opens TSDBs.
+func (a *App) maxConnections() int {
+	reserved := 0
+	if a.ingester != nil {
+		reserved = a.ingester.ReservedDescriptors()
+	}
+	return min(a.cfg.Server.MaxConnections, fsutil.ConnectionDescriptors(reserved))
 }
 
 // newRouter returns the handler of all routes.

@@ -50,9 +50,9 @@ func (c *serverConfig) RegisterFlags(f *flag.FlagSet) {
 	duration.Var(f, &c.ShutdownTimeout, "server.shutdown-timeout", 30*time.Second,
 		"Maximum time to wait for running requests during shutdown. Their connections are closed afterwards.")
 	f.IntVar(&c.MaxConnections, "server.max-connections", 20_000,
-		"Maximum number of open HTTP connections, and of requests in flight. At most an eighth of the open file "+
-			"limit is used. At the limit, the longest idle connection is closed. One client may have half of the "+
-			"requests. Further requests are rejected with 503.")
+		"Maximum number of open HTTP connections, and of requests in flight. At most half of the open file limit is "+
+			"used. At the limit, the longest idle connection is closed. One client may have half of the requests. "+
+			"Further requests are rejected with 503.")
 	bytesize.Var(f, &c.MaxInflightBytes, "server.max-inflight-bytes", 0,
 		"Memory limit in bytes for the bodies of all HTTP requests in flight, including decoded write requests. One "+
 			"client may use half of it. Further requests are rejected with 503. If 0, it is derived from "+
