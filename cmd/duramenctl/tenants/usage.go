@@ -120,8 +120,13 @@ func showUsage(ctx context.Context, env cli.Env, server *target.Server) error {
 	}, omissions(list)...)
 }
 
+// limitValue is a number or a list. It prints as JSON, which an overrides file accepts.
+type limitValue struct{ json.RawMessage }
+
+func (v limitValue) String() string { return string(v.RawMessage) }
+
 func showLimits(ctx context.Context, env cli.Env, server *target.Server) error {
-	var response map[string]json.Number
+	var response map[string]limitValue
 	if err := server.RequestJSON(ctx, "/api/v1/user_limits", nil, &response); err != nil {
 		return err
 	}
@@ -131,7 +136,7 @@ func showLimits(ctx context.Context, env cli.Env, server *target.Server) error {
 		shared, _ := compat.LookupLimit(key) // The endpoint uses Mimir's names.
 		key = cmp.Or(shared.Target, key)
 		limits[key] = value
-		if seconds, err := value.Int64(); err == nil && isDuration {
+		if seconds, err := json.Number(value.RawMessage).Int64(); err == nil && isDuration {
 			limits[key] = duration.Text(time.Duration(seconds) * time.Second)
 		}
 	}
