@@ -96,7 +96,7 @@ func TestCorruptionIsDetected(t *testing.T) {
 	// The TSDB verifies the symbol table, so it stays intact.
 	symbolsEnd := int(files.symbols[len(files.symbols)-1].offset) + 100
 	for n := range 100 {
-		corrupted := *files
+		corrupted := blockFiles{index: files.index, symbols: files.symbols, segments: files.segments}
 		if n%2 == 0 {
 			corrupted.index = slices.Concat(files.index[:symbolsEnd], corrupt(files.index[symbolsEnd:]))
 		} else {

@@ -51,7 +51,7 @@ func TestCardinalityPageFindsGrowingLabel(t *testing.T) {
 	p.click("tbody tr", "logins_total")
 	p.awaitText("30 receive samples now. 10 did 1 hour ago.")
 	p.click("tbody tr", `u"0(`)
-	p.awaitText("1 active series in 1 metric")
+	p.awaitText("1 series in memory in 1 metric")
 	require.Equal(t, `{__name__="logins_total", "user.id"="u\"0("}`, eval[string](p, `all("input.find")[0].value`))
 }
 

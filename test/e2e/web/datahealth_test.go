@@ -48,7 +48,9 @@ func TestDataHealthAndTokens(t *testing.T) {
 	const write = "/api/v1/import/prometheus"
 	post("platform", "/api/v1/rules/shop", "{name: targets, rules: [{alert: Down, expr: up == 0}]}")
 	post("new", write, fmt.Sprint(`up{cluster="edge"} 1 `, time.Now().Add(-20*time.Minute).UnixMilli()))
-	for _, series := range []string{`up{cluster="prod"}`, `up{cluster="<img src=x>"}`, `extra{cluster="prod"}`} {
+	for _, series := range []string{ // The third series takes the place of the lagging one.
+		`up{cluster="prod"}`, `up{cluster="<img src=x>"}`, `third{cluster="prod"}`, `extra{cluster="prod"}`,
+	} {
 		post("new", write, series+" 1")
 	}
 	post("old", write, "up 1")
