@@ -87,7 +87,7 @@ func (i *Ingester) flush(ctx context.Context, tenantID string, wait bool, slot *
 	}
 
 	if !wait {
-		wake(i.maintenance.shipWake)
+		i.maintenance.shipQueue.add(inst.tenant)
 		return res, nil
 	}
 

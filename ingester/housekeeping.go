@@ -114,7 +114,7 @@ func (m *maintenance) compactOneRange(ctx context.Context, t *tenantDB) (more bo
 		return false
 	}
 	c.retryAt.Store(0)
-	wake(m.shipWake)
+	m.shipQueue.add(t)
 	return more
 }
 

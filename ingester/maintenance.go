@@ -30,8 +30,9 @@ type maintenance struct {
 	gc              gcLimiter
 	history         seriesHistory
 
-	// These channels wake the loops before their next tick.
-	compactionWake, shipWake chan struct{}
+	// These fields wake the loops before their next tick.
+	compactionWake chan struct{}
+	shipQueue      shipQueue
 }
 
 func newMaintenance(i *Ingester, bkt bucket.Bucket, reg prometheus.Registerer) *maintenance {
@@ -42,7 +43,7 @@ func newMaintenance(i *Ingester, bkt bucket.Bucket, reg prometheus.Registerer) *
 		uploadSlots:     make(chan struct{}, uploadConcurrency),
 		storedMetadata:  metricmetadata.New(bkt, i.limits, i.now, i.log),
 		compactionWake:  make(chan struct{}, 1),
-		shipWake:        make(chan struct{}, 1),
+		shipQueue:       shipQueue{wake: make(chan struct{}, 1)},
 	}
 	m.storedMetadata.Accounts, m.shipper.Upload = i.opts.Accounts, m.upload
 	return m

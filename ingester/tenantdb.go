@@ -230,7 +230,7 @@ func (t *tenantDB) open(ctx context.Context) {
 		return
 	}
 	t.endTransition(tenantOpen, inst, nil)
-	wake(t.ing.maintenance.shipWake) // The shipper finds out which local blocks the manifest lists.
+	t.ing.maintenance.shipQueue.add(t) // The shipper finds out which local blocks the manifest lists.
 }
 
 // fail reopens the TSDB after a failed WAL write or sync. The new instance recovers its state by
@@ -292,7 +292,7 @@ func (t *tenantDB) reopen(ctx context.Context, closeOld func(context.Context) er
 		if err == nil {
 			t.ing.log.Info("TSDB of tenant reopened", "tenant", t.id)
 			t.endTransition(tenantOpen, inst, nil)
-			wake(t.ing.maintenance.shipWake) // As in open, let the shipper read the manifest.
+			t.ing.maintenance.shipQueue.add(t) // As in open, let the shipper read the manifest.
 			return
 		}
 

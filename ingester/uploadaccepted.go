@@ -140,7 +140,7 @@ func (u *tenantUpload) flushIfDue(ctx context.Context, inst *tsdbInstance) error
 	for _, b := range inst.db.Blocks() {
 		u.blocks = append(u.blocks, b.Meta().ULID)
 	}
-	wake(i.maintenance.shipWake)
+	i.maintenance.shipQueue.add(inst.tenant)
 	return nil
 }
 

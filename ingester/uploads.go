@@ -3,6 +3,8 @@ package ingester
 import (
 	"context"
 	"path/filepath"
+	"sync"
+	"time"
 
 	"github.com/oklog/ulid/v2"
 	"golang.org/x/sync/errgroup"
@@ -11,7 +13,6 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/service"
 )
 
 const (
@@ -23,13 +24,44 @@ const (
 	shipConcurrency = 32
 )
 
-// shipLoop uploads the new blocks of all tenants until ctx is canceled. A round does not wait for
-// the slow tenants of the previous round.
+// shipQueue holds the tenants that the next round of shipLoop visits. It is safe for concurrent use.
+type shipQueue struct {
+	wake    chan struct{}
+	tenants sync.Map // with keys of type *tenantDB
+}
+
+// add starts a round for one tenant. A round for all would make the opening of many tenants take quadratic time.
+func (q *shipQueue) add(t *tenantDB) {
+	q.tenants.Store(t, nil)
+	wake(q.wake)
+}
+
+// take removes and returns all tenants.
+func (q *shipQueue) take() (tenants []*tenantDB) {
+	for t := range q.tenants.Range {
+		q.tenants.Delete(t)
+		tenants = append(tenants, t.(*tenantDB)) //nolint:forcetypeassert // Only add stores keys.
+	}
+	return tenants
+}
+
+// shipLoop uploads the new blocks of queued tenants, and periodically of all tenants, until ctx is canceled. A round
+// does not wait for the slow tenants of the previous round.
 func (m *maintenance) shipLoop(ctx context.Context) error {
 	var g errgroup.Group
 	g.SetLimit(shipConcurrency)
-	for range service.Ticks(ctx, service.Schedule{Interval: m.ing.cfg.ShipInterval, Wake: m.shipWake}) {
-		for _, t := range m.ing.tenants.all() {
+	ticker := time.NewTicker(m.ing.cfg.ShipInterval)
+	defer ticker.Stop()
+	for ctx.Err() == nil {
+		var round []*tenantDB
+		select {
+		case <-ctx.Done():
+		case <-m.shipQueue.wake:
+			round = m.shipQueue.take()
+		case <-ticker.C:
+			round = m.ing.tenants.all()
+		}
+		for _, t := range round {
 			if t.shipRequests.Add(1) > 1 {
 				continue // The tenant's running goroutine serves this request.
 			}
