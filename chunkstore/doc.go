@@ -8,7 +8,7 @@
 //   - bucket/backend selects a backend from the configuration or from a URL.
 //   - bucket/identity prevents a process from using the wrong bucket.
 //   - bucket/thanoslayout presents a bucket in the Thanos layout as the blocks of one tenant.
-//   - bucket/versions names the objects that form a sequence of immutable versions.
+//   - bucket/versions stores a value as a log of immutable versions, for writers that do not coordinate.
 //   - bucket/buckettest is the acceptance test suite for backends and wrappers.
 //
 // Blocks:

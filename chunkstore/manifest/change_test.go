@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/chunkstore/bucket/versions"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/test/faultbucket"
 )
@@ -385,7 +386,7 @@ func TestSwapByPausedOwnerDoesNotForkHistory(t *testing.T) {
 
 	_, err = paused.Swap(t.Context(), "acme", Change{Drop: ids(0, 1)})
 	require.ErrorIs(t, err, ErrConflict, "the change is valid only on the outdated manifest")
-	require.Equal(t, 1, swaps(paused, swapOutdated))
+	require.Equal(t, 1, swaps(paused, versions.Outdated))
 	require.NotContains(t, listedVersions(t, o.bkt), uint64(3))
 	m := current(t, o)
 	require.Equal(t, m, current(t, paused))

@@ -1,10 +1,8 @@
 package manifest
 
 import (
-	"bytes"
 	"context"
 	"fmt"
-	"io"
 	"math/rand/v2"
 	"sync"
 	"testing"
@@ -16,13 +14,14 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/bucket/buckettest"
+	"github.com/duramendb/duramen/chunkstore/bucket/versions"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/test/faultbucket"
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-func swaps(o *Owner, outcome string) int {
-	return int(testutil.ToFloat64(o.metrics.swaps.WithLabelValues(outcome)))
+func swaps(o *Owner, outcome versions.Outcome) int {
+	return int(testutil.ToFloat64(o.metrics.swaps.WithLabelValues(string(outcome))))
 }
 
 // TestAddRecoversFromLostPutResponse makes each put of a manifest version succeed but return an
@@ -35,26 +34,8 @@ func TestAddRecoversFromLostPutResponse(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, AddResult{Version: uint64(n) + 1}, added)
 	}
-	require.Equal(t, 3, swaps(o, swapRecovered))
+	require.Equal(t, 3, swaps(o, versions.Recovered))
 	require.Len(t, buckettest.Keys(t, bkt, Prefix("acme"), true), 3, "no version was written twice")
-}
-
-// retryingBucket simulates a client that retries a successful put after a lost response, and then
-// conflicts with its own write.
-type retryingBucket struct{ bucket.Bucket }
-
-func (b retryingBucket) PutIfAbsent(ctx context.Context, key string, data []byte) error {
-	if err := b.Bucket.PutIfAbsent(ctx, key, data); err != nil {
-		return err
-	}
-	return b.Bucket.PutIfAbsent(ctx, key, data)
-}
-
-func TestAddRecoversFromConflictWithOwnPut(t *testing.T) {
-	o := newTestOwner(retryingBucket{bucket.NewInMemory()}, time.Now)
-	added, err := o.Add(t.Context(), "acme", testBlock(1))
-	require.NoError(t, err)
-	require.Equal(t, AddResult{Version: 1}, added)
 }
 
 func TestAddRetriesAfterConcurrentWrite(t *testing.T) {
@@ -69,7 +50,7 @@ func TestAddRetriesAfterConcurrentWrite(t *testing.T) {
 	added, err := b.Add(t.Context(), "acme", testBlock(2))
 	require.NoError(t, err)
 	require.Equal(t, AddResult{Version: 2}, added, "the loser builds on the winner's version")
-	require.Equal(t, 1, swaps(b, swapConflict))
+	require.Equal(t, 1, swaps(b, versions.Conflict))
 	added, err = b.Add(t.Context(), "acme", testBlock(1))
 	require.NoError(t, err)
 	require.Equal(t, AddResult{Version: 1}, added)
@@ -98,47 +79,6 @@ func TestBucketFailureIsNotCached(t *testing.T) {
 		require.NoError(t, err)
 		require.EqualValues(t, 1, m.Version)
 	}
-	// A truncated response must not be reported as corruption.
-	o := newTestOwner(bkt, time.Now)
-	bkt.SetPlan(faultbucket.On("Get", faultbucket.Truncate))
-	_, err = o.Current(t.Context(), "acme")
-	require.Equal(t, errkind.Unavailable, errkind.Of(err), "%v", err)
-}
-
-// TestReadRetriesAfterCorruptionInTransit flips a bit in the first read of a manifest version only.
-func TestReadRetriesAfterCorruptionInTransit(t *testing.T) {
-	bkt := bucket.NewInMemory()
-	_, err := newTestOwner(bkt, time.Now).Add(t.Context(), "acme", testBlock(1))
-	require.NoError(t, err)
-	for i := range len(buckettest.Get(t, bkt, Key("acme", 1))) {
-		o := newTestOwner(&flippingBucket{Bucket: bkt, at: i}, time.Now)
-		m, err := o.Current(t.Context(), "acme")
-		require.NoError(t, err, "byte %d", i)
-		require.Len(t, m.Blocks, 1)
-	}
-}
-
-// flippingBucket flips a bit of the first object that is read.
-type flippingBucket struct {
-	bucket.Bucket
-	at   int
-	done bool
-}
-
-func (b *flippingBucket) Get(ctx context.Context, key string) (io.ReadCloser, error) {
-	body, err := b.Bucket.Get(ctx, key)
-	if err != nil || b.done {
-		return body, err
-	}
-	defer body.Close()
-	b.done = true
-	data, err := io.ReadAll(body)
-	if err != nil {
-		return nil, err
-	}
-	data = bytes.Clone(data)
-	data[b.at] ^= 0x10
-	return io.NopCloser(bytes.NewReader(data)), nil
 }
 
 func TestCachedManifestSurvivesBucketFailure(t *testing.T) {

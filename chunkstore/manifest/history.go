@@ -2,7 +2,6 @@ package manifest
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -89,18 +88,17 @@ func (o *Owner) trackHistory(ctx context.Context, c *tenantState, newest *Manife
 	return nil
 }
 
-// isLost reports whether the bucket has lost version m. It reads the object, because a listing can be outdated.
+// isLost reports whether the bucket has lost version m. See versions.Log.Lost.
 func (o *Owner) isLost(ctx context.Context, m *Manifest, newest uint64) (bool, error) {
-	stored, err := o.download(ctx, m.Tenant, m.Version)
-	switch {
-	case err == nil:
-		return stored.SwapID != m.SwapID, nil
-	case errors.Is(err, errAbsent): // Pruning, a tenant deletion and a rebuild all leave a higher version.
-		return newest <= m.Version, nil
-	case errkind.Of(err) == errkind.Corrupt: // A rebuild continues the numbers of corrupt versions.
+	log := o.versionLog(m.Tenant)
+	log.Decode = func(_ context.Context, version uint64, data []byte) (*Manifest, error) {
+		return decodeVersion(m.Tenant, version, data) // The comparison needs no sources.
+	}
+	lost, err := log.Lost(ctx, m.Version, newest, m.sameWrite)
+	if errkind.Of(err) == errkind.Corrupt { // A rebuild continues the numbers of corrupt versions.
 		return false, nil
 	}
-	return false, err
+	return lost, err
 }
 
 // isEmpty reports whether m has no record that a query depends on.
@@ -111,7 +109,7 @@ func (m *Manifest) isEmpty() bool { return len(m.Blocks)+len(m.Lost)+len(m.Delet
 // fail this test, for example after a lost range has ended.
 func (m *Manifest) supersedes(old *Manifest) bool {
 	if m.Version <= old.Version {
-		return m.SwapID == old.SwapID
+		return m.sameWrite(old)
 	}
 
 	known := make(map[ulid.ULID]bool, len(m.Blocks)+len(m.Removed))

@@ -1,11 +1,9 @@
 package manifest
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"strings"
 	"time"
 
@@ -18,6 +16,13 @@ import (
 )
 
 const (
+	// keepVersions is the number of newest manifest versions that are never pruned.
+	keepVersions = 5
+
+	// pruneAfter is how long a manifest version stays in the bucket after the next version was
+	// written. It must be longer than any query and longer than maxCachedAge.
+	pruneAfter = versions.ReplaceableAfter
+
 	// maxCachedAge is how long a cached manifest version N can be refreshed cheaply, by checking
 	// whether version N+1 exists, instead of listing all versions. The age counts from when N was
 	// last known to be the newest. It must be well below pruneAfter, after which old versions are
@@ -29,10 +34,6 @@ const (
 	// million blocks.
 	maxObjectBytes = 1 << 30
 
-	// listAttempts limits how often the versions are listed if the newest listed version disappears
-	// before it is read.
-	listAttempts = 3
-
 	// maxFollowed is the number of consecutive versions that a reader downloads before it lists the
 	// versions and skips to the newest.
 	maxFollowed = 4
@@ -42,9 +43,26 @@ const (
 	maxProbes = 30
 )
 
-// errAbsent indicates that the requested version of a tenant's manifest does not exist. An error that
-// wraps errAbsent also wraps bucket.ErrNotFound.
-var errAbsent = errors.New("requested version of the tenant's block manifest not found")
+// versionLog returns the log of a tenant's manifest versions. If it cannot load the sources that a version
+// omits, it returns both the incomplete manifest and the error.
+func (o *Owner) versionLog(tenantID string) versions.Log[*Manifest] {
+	return versions.Log[*Manifest]{
+		Bucket: o.bkt, Prefix: Prefix(tenantID), MaxBytes: maxObjectBytes, Keep: keepVersions,
+		Decode: func(ctx context.Context, version uint64, data []byte) (*Manifest, error) {
+			m, err := decodeVersion(tenantID, version, data)
+			if err != nil {
+				return nil, err
+			}
+			return m, m.AddSources(func(sourcesIn uint64) (*Manifest, error) {
+				return o.readSources(ctx, m, sourcesIn)
+			})
+		},
+		// A version may omit its Block.Sources lists, and refer to the last full version for them.
+		Needs: func(version, older uint64) bool {
+			return older%allSourcesEvery == 0 && version-older < allSourcesEvery
+		},
+	}
+}
 
 // load finds the newest version of a tenant's manifest by listing the bucket. It caches and returns
 // that version. The caller must hold the tenant's lock.
@@ -72,26 +90,16 @@ func (o *Owner) load(ctx context.Context, c *tenantState) (*Manifest, error) {
 // manifest and the metadata of its file. The file is downloaded only if it is not cached. The caller
 // must hold the tenant's lock.
 func (o *Owner) newestListed(ctx context.Context, c *tenantState) (*Manifest, Version, error) {
-	for range listAttempts {
-		entries, err := o.Versions(ctx, c.tenant)
-		if err != nil {
-			return nil, Version{}, err
+	m, entries, err := o.versionLog(c.tenant).Latest(ctx, func(newest Version) (*Manifest, error) {
+		if newest.Number == 0 {
+			return &Manifest{Tenant: c.tenant}, nil
 		}
-		if len(entries) == 0 {
-			return &Manifest{Tenant: c.tenant}, Version{}, nil
-		}
-		newest := entries[len(entries)-1]
 		if m := c.current.Load(); m != nil && m.Version == newest.Number && c.listed.Equal(newest) {
-			return m, newest, nil
+			return m, nil
 		}
-		m, err := o.read(ctx, c.tenant, newest.Number)
-		if !errors.Is(err, errAbsent) {
-			return m, newest, err
-		}
-	}
-	return nil, Version{}, errkind.New(errkind.Unavailable,
-		"load the tenant's block list: gave up after %d attempts, because each time its latest version was deleted "+
-			"from the bucket before it could be read", listAttempts)
+		return o.ReadVersion(ctx, c.tenant, newest.Number)
+	})
+	return m, versions.Newest(entries), err
 }
 
 // findNewest returns the newest version of the tenant's manifest in the bucket. The caller must hold
@@ -126,16 +134,13 @@ func (o *Owner) checkHistory(ctx context.Context, c *tenantState, m *Manifest, a
 		return m, nil
 	}
 
-	var newest Version
-	if len(entries) > 0 {
-		newest = entries[len(entries)-1]
-	}
+	newest := versions.Newest(entries)
 	if newest.Number <= m.Version {
 		return o.confirmCached(ctx, c, m, newest)
 	}
 
 	c.confirmed = time.Time{} // If the read fails, a probe must not confirm m again.
-	if m, err = o.read(ctx, c.tenant, newest.Number); err != nil {
+	if m, err = o.ReadVersion(ctx, c.tenant, newest.Number); err != nil {
 		return nil, errkind.Transient(o.invalidateIfCorrupt(c, err))
 	}
 	return o.follow(ctx, c, m, began)
@@ -166,8 +171,8 @@ func (o *Owner) follow(ctx context.Context, c *tenantState, m *Manifest, began t
 		return nil, err
 	}
 	for followed := 1; ; followed++ {
-		next, err := o.read(ctx, c.tenant, m.Version+1)
-		if errors.Is(err, errAbsent) {
+		next, err := o.ReadVersion(ctx, c.tenant, m.Version+1)
+		if errors.Is(err, versions.ErrAbsent) {
 			o.markNewest(c, m, began)
 			return m, nil
 		}
@@ -213,67 +218,24 @@ func (o *Owner) invalidateIfCorrupt(c *tenantState, err error) error {
 
 // ReadVersion reads an exact version of a tenant's manifest from the bucket. Each change to the
 // manifest is stored as a new, numbered version. If the version does not exist, the error wraps
-// bucket.ErrNotFound. If it is corrupt, the error is classified as errkind.Corrupt.
+// versions.ErrAbsent and bucket.ErrNotFound. If it is corrupt, the error is classified as errkind.Corrupt.
 func (o *Owner) ReadVersion(ctx context.Context, tenantID string, version uint64) (*Manifest, error) {
-	m, err := o.read(ctx, tenantID, version)
+	m, err := o.versionLog(tenantID).Read(ctx, version)
 	if err != nil {
 		return nil, err // Do not return m, which may lack its sources.
 	}
 	return m, nil
 }
 
-// read downloads one version of the tenant's manifest. It returns errAbsent if that version does not
-// exist. It retries once if the data is corrupt, because the corruption may have happened in transit.
-func (o *Owner) read(ctx context.Context, tenantID string, version uint64) (*Manifest, error) {
-	m, err := o.readOnce(ctx, tenantID, version)
-	if errkind.Of(err) == errkind.Corrupt || errors.Is(err, bucket.ErrUnconfirmed) {
-		m, err = o.readOnce(ctx, tenantID, version)
-	}
-	return m, err
-}
-
-// readOnce reads and decodes one version of a tenant's manifest. To save space, a stored version may
-// refer to an earlier version for the Block.Sources fields. If these fields cannot be loaded, readOnce
-// returns both the incomplete manifest and the error.
-func (o *Owner) readOnce(ctx context.Context, tenantID string, version uint64) (*Manifest, error) {
-	m, err := o.download(ctx, tenantID, version)
-	if err != nil {
-		return nil, err
-	}
-	if err := m.AddSources(func(sourcesIn uint64) (*Manifest, error) {
-		return o.readSources(ctx, m, sourcesIn)
-	}); err != nil {
-		return m, fmt.Errorf("read %s: %w", Key(tenantID, version), err) // Only NewestReadable uses the incomplete m.
-	}
-	return m, nil
-}
-
-// download reads and decodes one object, without the sources that an earlier version stores.
-func (o *Owner) download(ctx context.Context, tenantID string, version uint64) (*Manifest, error) {
-	key := Key(tenantID, version)
-	body, err := o.bkt.Get(ctx, key)
-	if errors.Is(err, bucket.ErrNotFound) {
-		return nil, fmt.Errorf("%w: %w", errAbsent, err)
-	}
-	if err != nil {
-		return nil, errkind.Transient(err)
-	}
-	data, err := io.ReadAll(io.LimitReader(body, maxObjectBytes))
-	if err := errors.Join(err, body.Close()); err != nil {
-		return nil, errkind.Transient(fmt.Errorf("read %s: %w", key, err))
-	}
-
+// decodeVersion decodes the object of a version, without the sources that an earlier version stores.
+func decodeVersion(tenantID string, version uint64, data []byte) (*Manifest, error) {
 	m, err := Decode(data)
 	if err == nil && (m.Tenant != tenantID || m.Version != version) {
-		err = errkind.New(errkind.Corrupt,
+		return nil, errkind.New(errkind.Corrupt,
 			"manifest object contains version %d of tenant %s, but its path in the bucket has a different "+
 				"version or tenant", m.Version, m.Tenant)
 	}
-	if err != nil {
-		// Rule out a faulty download before reporting the object as corrupt.
-		return nil, fmt.Errorf("read %s: %w", key, o.confirmCorrupt(ctx, key, data, err))
-	}
-	return m, nil
+	return m, err
 }
 
 // readSources returns an earlier version of the manifest m, so that the caller can copy Block.Sources
@@ -284,22 +246,12 @@ func (o *Owner) readSources(ctx context.Context, m *Manifest, sourcesIn uint64) 
 	if known := o.Known(m.Tenant); known != nil && sourcesIn <= known.Version && known.Version < m.Version {
 		return known, nil
 	}
-	found, err := o.read(ctx, m.Tenant, sourcesIn)
-	if errors.Is(err, errAbsent) { // Do not return errAbsent, because m itself exists.
+	found, err := o.ReadVersion(ctx, m.Tenant, sourcesIn)
+	if errors.Is(err, versions.ErrAbsent) { // Do not return that error, because m itself exists.
 		return nil, errkind.New(errkind.Corrupt,
 			"version %d of the tenant's block manifest is missing from the bucket", sourcesIn)
 	}
 	return found, err
-}
-
-// confirmCorrupt returns decodeErr if data is the stored object, and an errkind.Unavailable error otherwise.
-func (o *Owner) confirmCorrupt(ctx context.Context, key string, data []byte, decodeErr error) error {
-	err := bucket.ConfirmRead(ctx, o.bkt, key, data)
-	if errors.Is(err, bucket.ErrChecksum) { // A rebuild must be possible after corruption within the store.
-		return fmt.Errorf("%w; the data also differs from the object store's checksum, so rule out a faulty proxy",
-			decodeErr)
-	}
-	return cmp.Or(errkind.Transient(err), decodeErr)
 }
 
 // Prefix returns the object key prefix of a tenant's manifest versions.

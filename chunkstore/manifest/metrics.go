@@ -3,15 +3,8 @@ package manifest
 import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
-)
 
-// Values of the outcome label of duramen_manifest_writes_total.
-const (
-	swapSuccess   = "success"
-	swapRecovered = "recovered"
-	swapConflict  = "conflict"
-	swapFailed    = "failed"
-	swapOutdated  = "outdated"
+	"github.com/duramendb/duramen/chunkstore/bucket/versions"
 )
 
 // Values of the reason label of duramen_manifest_blocks_removed_total.
@@ -39,7 +32,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			`Total number of attempts to update a tenant's manifest (its list of blocks). The outcome is "success", `+
 				`"conflict" (another process wrote first), "recovered" (succeeded despite an error), "failed" `+
 				`(usually an object storage error) or "outdated" (discarded because newer versions existed).`,
-			"outcome", swapSuccess, swapRecovered, swapConflict, swapFailed, swapOutdated),
+			"outcome", string(versions.Success), string(versions.Recovered), string(versions.Conflict),
+			string(versions.Failed), string(versions.Outdated)),
 		added: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_manifest_blocks_added_total",
 			Help: "Total number of blocks added to the tenants' manifests (block lists).",

@@ -8,6 +8,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/bucket/buckettest"
+	"github.com/duramendb/duramen/chunkstore/bucket/versions"
 	"github.com/duramendb/duramen/test/faultbucket"
 )
 
@@ -117,7 +118,7 @@ func TestAddByPausedOwnerDoesNotForkHistory(t *testing.T) {
 		added, err := paused.Add(t.Context(), "acme", testBlock(99))
 		require.NoError(t, err)
 		require.Equal(t, AddResult{Version: uint64(known) + 11}, added)
-		require.Equal(t, 1, swaps(paused, swapOutdated))
+		require.Equal(t, 1, swaps(paused, versions.Outdated))
 		require.NotContains(t, listedVersions(t, bkt), uint64(known+1), "the forked version must be deleted")
 
 		m, err = newTestOwner(bkt, clock.now).Current(t.Context(), "acme")

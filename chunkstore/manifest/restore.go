@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/duramendb/duramen/chunkstore/bucket/versions"
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
@@ -39,7 +40,7 @@ func (o *Owner) restore(ctx context.Context, c *tenantState, m Manifest, force b
 	if len(entries) > 0 {
 		highest := entries[len(entries)-1].Number
 		version = highest + 1
-		switch _, err := o.read(ctx, c.tenant, highest); {
+		switch _, err := o.ReadVersion(ctx, c.tenant, highest); {
 		case err == nil && !force:
 			return nil, errkind.New(errkind.Invalid, "version %d: %w", highest, ErrReadable)
 		case err != nil && errkind.Of(err) != errkind.Corrupt:
@@ -51,14 +52,9 @@ func (o *Owner) restore(ctx context.Context, c *tenantState, m Manifest, force b
 	if err != nil {
 		return nil, err
 	}
-	won, err := o.create(ctx, c, next)
-	if err != nil {
+	// A rebuild is not an edit, so it cannot be compared with later versions.
+	if _, err := o.create(ctx, c, next, nil); err != nil {
 		return nil, err
-	}
-	if !won {
-		return nil, errkind.New(errkind.Unavailable,
-			"cannot restore the tenant's block list: manifest version %d was written concurrently by another process",
-			next.Version)
 	}
 
 	if len(entries) == 0 { // A concurrent writer uses another number, so the put has not detected it.
@@ -118,18 +114,15 @@ func (o *Owner) NewestReadable(ctx context.Context, tenantID string) (m *Manifes
 	}
 
 	for i, e := range slices.Backward(entries) {
-		m, err := o.read(ctx, tenantID, e.Number)
+		m, err := o.versionLog(tenantID).Read(ctx, e.Number)
 		if err == nil || m != nil && errkind.Of(err) == errkind.Corrupt {
 			return m, entries[len(entries)-1].Number, nil
 		}
-		if errkind.Of(err) != errkind.Corrupt && !errors.Is(err, errAbsent) {
+		if errkind.Of(err) != errkind.Corrupt && !errors.Is(err, versions.ErrAbsent) {
 			return nil, 0, fmt.Errorf("failed to read block manifest version %d of tenant %s: %w",
 				entries[i].Number, tenantID, err)
 		}
 	}
 
-	if n := len(entries); n > 0 {
-		newest = entries[n-1].Number
-	}
-	return &Manifest{Tenant: tenantID}, newest, nil
+	return &Manifest{Tenant: tenantID}, versions.Newest(entries).Number, nil
 }

@@ -1,17 +1,15 @@
 package manifest
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
-	"fmt"
 	"slices"
 	"sync"
 	"time"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/bucket/versions"
-	"github.com/duramendb/duramen/internal/errkind"
 )
 
 // request is a pending change to a tenant's manifest, with a channel for the result.
@@ -119,7 +117,7 @@ func (o *Owner) writeBatch(ctx context.Context, c *tenantState, r *request) erro
 //   - an error if the whole operation failed.
 func (o *Owner) swap(ctx context.Context, c *tenantState, edits []edit) ([]error, []Version, error) {
 	for {
-		base := c.current.Load() // If base is outdated, create detects it.
+		base := c.current.Load() // If base is outdated, commit detects it.
 		began, listed := time.Now(), !o.canProbe(c)
 		if listed {
 			var err error
@@ -154,106 +152,44 @@ func (o *Owner) swap(ctx context.Context, c *tenantState, edits []edit) ([]error
 			}
 		}
 
-		won, err := o.create(ctx, c, d.finish())
-		if err != nil {
-			o.metrics.swaps.WithLabelValues(swapFailed).Inc()
-			return nil, nil, err
-		}
-		if !won {
-			c.confirmed = time.Time{} // More versions may follow, so the next attempt must list them.
-			if listed {
-				return nil, nil, newLostRace(base, time.Since(began))
-			}
-			continue
-		}
-		if results, entries, err := o.verifyHistory(ctx, c, d, edits, results); err != nil || results != nil {
+		results, entries, err := o.commit(ctx, c, d, edits, results)
+		if !errors.Is(err, versions.ErrRetry) {
 			return results, entries, err
 		}
-	}
-}
-
-// create uploads a new version of a tenant's manifest. It returns false if another writer has already
-// stored a version with the same number.
-func (o *Owner) create(ctx context.Context, c *tenantState, next *Manifest) (won bool, _ error) {
-	data, err := Encode(next)
-	if err != nil {
-		return false, err
-	}
-
-	putErr := o.bkt.PutIfAbsent(ctx, Key(c.tenant, next.Version), data)
-	if putErr == nil {
-		o.metrics.swaps.WithLabelValues(swapSuccess).Inc()
-		return true, nil
-	}
-
-	// The upload may have succeeded despite the error. To find out, read the stored version and
-	// compare its random SwapID with the one of this attempt.
-	stored, err := o.read(ctx, c.tenant, next.Version)
-	switch {
-	case errors.Is(err, errAbsent) && errors.Is(putErr, bucket.ErrExists):
-		// The version existed but has been pruned, so the cached manifest is far behind. Force a
-		// listing.
-		c.confirmed = time.Time{}
-		return false, errkind.New(errkind.Unavailable,
-			"failed to update the tenant's block list: version %d already existed, but was deleted before this "+
-				"process could read it: %w", next.Version, putErr)
-	case errors.Is(err, errAbsent):
-		return false, errkind.Transient(putErr) // The put may still complete. The next attempt then finds the version.
-	case err != nil:
-		return false, o.invalidateIfCorrupt(c,
-			fmt.Errorf("uploading the tenant's block manifest returned an error, and checking whether it was stored "+
-				"also failed: %w (upload error: %w)", err, putErr))
-	case stored.SwapID == next.SwapID:
-		o.metrics.swaps.WithLabelValues(swapRecovered).Inc()
-		return true, nil
-	}
-	o.metrics.swaps.WithLabelValues(swapConflict).Inc()
-	return false, o.accept(ctx, c, stored)
-}
-
-// verifyHistory checks that a write to the tenant's manifest took effect. Each write creates a numbered
-// version. Readers use only the highest version, so the write is lost if a higher version exists that
-// lacks its edits.
-//
-// The "results" slice has the final outcome of each edit, and "entries" lists the versions in the
-// bucket. If the write was lost, both are nil and there is no error. The caller must then apply the
-// edits again.
-func (o *Owner) verifyHistory(
-	ctx context.Context, c *tenantState, d *draft, edits []edit, first []error,
-) (results []error, entries []Version, _ error) {
-	began := o.now()
-	c.confirmed = time.Time{} // If an error follows, the next call must list the versions.
-	entries, err := o.Versions(ctx, c.tenant)
-	if err != nil {
-		return nil, nil, err
-	}
-
-	// d.next is the version that was written, and "first" has the outcome of each edit in that
-	// version.
-	newest, results := d.next, first
-	// A process that was paused for a long time can write a version whose number was used and
-	// deleted long ago. Higher versions then exist that do not contain its edits.
-	if n := len(entries); n > 0 && entries[n-1].Number > d.next.Version {
-		if newest, _, err = o.newestListed(ctx, c); err != nil {
-			return nil, nil, o.invalidateIfCorrupt(c, err)
+		if listed {
+			return nil, nil, newLostRace(base, time.Since(began))
 		}
+	}
+}
+
+// commit stores the draft d, whose edits had the results "first", and caches the newest version. It returns
+// the final result of each edit, and the versions in the bucket. See versions.Log.Append for the errors.
+func (o *Owner) commit(
+	ctx context.Context, c *tenantState, d *draft, edits []edit, first []error,
+) ([]error, []Version, error) {
+	began, results := o.now(), first
+	stored, err := o.create(ctx, c, d.finish(), func(newest *Manifest) (versions.Relation, error) {
+		// A finished tenant deletion removes all earlier versions, so a version based on one of
+		// them must be removed too.
+		if newest.tenantDeletionFinished() && !d.base.tenantDeletionFinished() {
+			return versions.Unrelated, nil
+		}
+
 		replay := newest.draft(0, "") // This draft changes only if the newest version lacks the edits.
 		results = replay.applyAll(edits)
 		for i := range results {
 			replay.changed = replay.changed || results[i] != nil && first[i] == nil
 		}
-
-		// A finished tenant deletion removes all earlier versions, so a version based on one of
-		// them must be removed too.
-		deleted := newest.tenantDeletionFinished() && !d.base.tenantDeletionFinished()
-		if deleted || replay.changed && forked(entries, d.next.Version) {
-			o.deleteFork(ctx, c.tenant, d.next, newest)
-		}
 		if replay.changed {
-			return nil, nil, nil
+			return versions.Lacks, nil
 		}
+		return versions.Includes, nil
+	})
+	if err != nil {
+		return nil, nil, err
 	}
 
+	newest := cmp.Or(stored.Other, d.next)
 	c.current.Store(newest)
 	o.markNewest(c, newest, began)
 	o.metrics.added.Add(float64(d.added))
@@ -261,66 +197,48 @@ func (o *Owner) verifyHistory(
 	o.metrics.removed.WithLabelValues(removedDropped).Add(float64(d.dropped))
 	o.notifyChange(newest)
 	o.copyRecords(ctx, d.base.records(), newest)
-	return results, entries, nil
+	return results, stored.Versions, nil
 }
 
-// forked reports whether the given version of a tenant's manifest was written too late to take effect.
-// Each change is stored as the next numbered version, and old versions are deleted. A delayed writer
-// can therefore recreate a deleted version number. Its change is then missing from the higher versions,
-// which already exist.
-func forked(entries []Version, version uint64) bool {
-	i := slices.IndexFunc(entries, func(e Version) bool { return e.Number == version })
-	// Such a version has at least keepVersions higher versions, and was written after its
-	// successor.
-	return i >= 0 && i+keepVersions < len(entries) && entries[i+1].Written.Before(entries[i].Written)
+// create appends next to the tenant's versions. If another writer has taken the number, create caches the
+// version of that writer. See versions.Write for compare. The caller must hold the tenant's lock.
+func (o *Owner) create(
+	ctx context.Context, c *tenantState, next *Manifest, compare func(newest *Manifest) (versions.Relation, error),
+) (r versions.Result[*Manifest], _ error) {
+	data, err := Encode(next)
+	if err != nil {
+		return r, err
+	}
+
+	r, err = o.versionLog(c.tenant).Append(ctx,
+		versions.Write[*Manifest]{Number: next.Version, Data: data, Is: next.sameWrite, Compare: compare})
+	o.metrics.swaps.WithLabelValues(string(r.Outcome)).Inc()
+	if err == nil {
+		return r, nil
+	}
+
+	c.confirmed = time.Time{} // More versions may follow, so the next lookup must list them.
+	if r.Outcome == versions.Outdated {
+		o.log.Warn("discarded an update of the tenant's manifest (block list) because newer versions already exist",
+			"tenant", c.tenant, "version", next.Version, "err", err)
+	}
+	if r.Other != nil {
+		return r, cmp.Or(o.accept(ctx, c, r.Other), err)
+	}
+	return r, o.invalidateIfCorrupt(c, err)
 }
 
-// deleteFork deletes a fork of a tenant's manifest. Each manifest update is stored as a new, numbered
-// version. A fork is a version that this process wrote without knowing that higher versions already
-// existed. If the deletion fails, no harm is done, because readers use only the highest version.
-func (o *Owner) deleteFork(ctx context.Context, tenantID string, forked, newest *Manifest) {
-	o.metrics.swaps.WithLabelValues(swapOutdated).Inc()
-	err := o.bkt.Delete(ctx, Key(tenantID, forked.Version))
-	o.log.Warn("discarded an update of the tenant's manifest (block list) because newer versions already exist",
-		"tenant", tenantID, "version", forked.Version, "newest", newest.Version, "err", err)
-}
-
-const (
-	// keepVersions is the number of newest manifest versions that are never pruned.
-	keepVersions = 5
-
-	// pruneAfter is how long a manifest version stays in the bucket after the next version was
-	// written. It must be longer than any query and longer than maxCachedAge.
-	pruneAfter = versions.ReplaceableAfter
-)
+// sameWrite reports whether m and other are the same stored version.
+func (m *Manifest) sameWrite(other *Manifest) bool { return m.SwapID == other.SwapID }
 
 // prune deletes old versions of the tenant's manifest from the bucket once no reader can need them. A
 // failure is only logged, because the next manifest write prunes again.
 func (o *Owner) prune(ctx context.Context, tenantID string, entries []Version) {
-	keys := obsoleteKeys(tenantID, entries)
 	// The timestamps of a filesystem bucket come from the local clock.
-	if len(keys) == 0 || !o.clockCheck.Trusts(o.now()) {
+	if len(entries) <= keepVersions || !o.clockCheck.Trusts(o.now()) {
 		return
 	}
-	if err := o.bkt.Delete(ctx, keys...); err != nil {
-		o.log.Warn("failed to delete old versions of the tenant's block manifest", "tenant", tenantID,
-			"versions", len(keys), "err", err)
+	if err := o.versionLog(tenantID).Prune(ctx, entries); err != nil {
+		o.log.Warn("failed to delete old versions of the tenant's block manifest", "tenant", tenantID, "err", err)
 	}
-}
-
-// obsoleteKeys decides which old versions of a tenant's manifest can be deleted, and returns their
-// object keys. The "entries" argument lists the stored versions and must be sorted by version number.
-func obsoleteKeys(tenantID string, entries []Version) (keys []string) {
-	kept := uint64(0) // The lowest version retained so far.
-	for i, e := range slices.Backward(entries) {
-		// Newer versions may omit their Block.Sources lists and refer to this version for them.
-		// Keep it as long as such a version is retained.
-		hasSources := e.Number%allSourcesEvery == 0 && kept-e.Number < allSourcesEvery
-		if versions.Replaced(entries, i, keepVersions) && !hasSources {
-			keys = append(keys, Key(tenantID, e.Number))
-		} else {
-			kept = e.Number
-		}
-	}
-	return keys
 }

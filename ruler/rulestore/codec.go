@@ -131,7 +131,7 @@ func nextObject(ctx context.Context, d *json.Decoder, filterOf func(tenantID str
 			return ctx.Err()
 		})
 	})
-	o.writeID = o.WriteID
+	o.writeID, o.after = o.WriteID, o.After
 	return o, err
 }
 

@@ -3,14 +3,9 @@ package rulestore
 import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
-)
 
-// Values of the outcome label of duramen_rulestore_writes_total.
-const (
-	outcomeSuccess  = "success"
-	outcomeConflict = "conflict"
-	outcomeFailed   = "failed"
-	outcomeOutdated = "outdated"
+	"github.com/duramendb/duramen/chunkstore/bucket/versions"
+	"github.com/duramendb/duramen/internal/errkind"
 )
 
 type metrics struct {
@@ -33,8 +28,24 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}),
 	}
 	// Initialize the series, so that the first write shows as an increase.
-	for _, outcome := range []string{outcomeSuccess, outcomeConflict, outcomeFailed, outcomeOutdated} {
-		m.writes.WithLabelValues(outcome)
+	for _, outcome := range []versions.Outcome{
+		versions.Success, versions.Conflict, versions.Failed, versions.Outdated,
+	} {
+		m.writes.WithLabelValues(string(outcome))
 	}
 	return m
+}
+
+func (m *metrics) countWrite(outcome versions.Outcome) {
+	if outcome == versions.Recovered {
+		outcome = versions.Success
+	}
+	m.writes.WithLabelValues(string(outcome)).Inc()
+}
+
+// countRead counts err if it reports a corrupt version.
+func (m *metrics) countRead(err error) {
+	if errkind.Of(err) == errkind.Corrupt {
+		m.corrupt.Inc()
+	}
 }

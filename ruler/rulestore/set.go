@@ -22,7 +22,7 @@ type Set struct {
 	// first stored.
 	Groups []Group `json:"groups"`
 
-	writeID string // WriteID of the bucket object that holds this version
+	writeID, after string // WriteID and After of the bucket object that holds this version
 }
 
 // Group is a Prometheus rule group together with its namespace. The pair of namespace and name is
@@ -86,7 +86,7 @@ func (s Spec) In(namespace string) Group {
 type storedGroup struct {
 	Namespace     string   `json:"namespace"`
 	ChangedAt     int64    `json:"changed_at,omitempty"`
-	FirstVersion  bool     `json:"first_version,omitempty"`  // Release 0.2.0 drops it, which can only add a warning.
+	FirstVersion  bool     `json:"first_version,omitempty"`
 	SourceTenants []string `json:"source_tenants,omitempty"` // since format 2
 	groupFields
 	Rules []storedRule `json:"rules"`

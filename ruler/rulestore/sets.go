@@ -129,7 +129,7 @@ func (s *Store) poll(ctx context.Context) (map[string]*Set, error) {
 		}
 		g.Go(func() error {
 			set, err := s.newestOf(ctx, id, listed)
-			if errors.Is(err, bucket.ErrNotFound) { // The listed version has been replaced in the meantime.
+			if errors.Is(err, versions.ErrAbsent) { // The listed version has been replaced in the meantime.
 				set, err = s.newest(ctx, id)
 			}
 			mu.Lock()

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"sync"
 	"time"
@@ -132,34 +131,18 @@ func (s *Store) Get(ctx context.Context, tenantID string) (*Set, error) {
 	return set, nil
 }
 
-// listAttempts limits the attempts to find and read the latest version of a tenant's rules. A retry
-// is needed if that version is deleted between the bucket listing and the read.
-const listAttempts = 3
-
 // newest lists the versions of a tenant's rules in the bucket and returns the latest version.
 func (s *Store) newest(ctx context.Context, tenantID string) (*Set, error) {
-	for range listAttempts {
-		list, err := versions.List(ctx, s.bkt, tenantPrefix(tenantID))
-		if err != nil {
-			return nil, err
-		}
-		var listed versions.Version
-		if len(list) > 0 {
-			listed = list[len(list)-1]
-		}
-		if set, err := s.newestOf(ctx, tenantID, listed); !errors.Is(err, bucket.ErrNotFound) {
-			return set, err
-		}
-	}
-	return nil, errkind.New(errkind.Unavailable,
-		"cannot read the tenant's rules after %d attempts: each time, the latest version was deleted from the bucket "+
-			"before it could be read", listAttempts)
+	set, _, err := s.versionLog(tenantID, omit).Latest(ctx, func(listed versions.Version) (*Set, error) {
+		return s.newestOf(ctx, tenantID, listed)
+	})
+	return set, err
 }
 
 // newestOf returns the latest version of a tenant's rules, from memory if possible and otherwise
 // from the bucket. The "listed" argument is the highest version that the caller saw when it listed
 // the bucket, or zero if it saw none. If that version is needed but has since been deleted, the
-// error wraps bucket.ErrNotFound.
+// error wraps versions.ErrAbsent.
 func (s *Store) newestOf(ctx context.Context, tenantID string, listed versions.Version) (*Set, error) {
 	s.mu.Lock()
 	known, newest, unchanged := s.known[tenantID], s.announced[tenantID], s.listed[tenantID].Equal(listed)
@@ -173,7 +156,7 @@ func (s *Store) newestOf(ctx context.Context, tenantID string, listed versions.V
 	}
 	if newest > listed.Number { // The listing is stale, or the bucket was restored to an earlier state.
 		set, err := s.read(ctx, tenantID, newest)
-		if !errors.Is(err, bucket.ErrNotFound) {
+		if !errors.Is(err, versions.ErrAbsent) {
 			return set, err
 		}
 		s.forget(tenantID, newest)
@@ -259,48 +242,42 @@ func (s *Store) read(ctx context.Context, tenantID string, version uint64) (*Set
 
 	reserved := s.accounts.NewCharge(tenantID, memaccount.Rules)
 	defer reserved.Release()
-	o, err := s.readObject(ctx, tenantID, version, s.keepFitting(tenantID, cmp.Or(known, cached), &reserved))
+	set, err := s.readObject(ctx, tenantID, version, s.keepFitting(tenantID, cmp.Or(known, cached), &reserved))
 	if err != nil {
 		return nil, err
 	}
-	if o.partial() {
+	if set.partial() {
 		s.log.Warn("stored rule groups omitted, the tenant's memory account is exhausted", "tenant", tenantID)
 	}
-	return s.remember(&o.Set, &reserved), nil
+	return s.remember(set, &reserved), nil
 }
 
-// readObject reads and decodes one version of a tenant's rules. A corrupt object is read a second
-// time, because the corruption may have happened in transit.
-func (s *Store) readObject(ctx context.Context, tenantID string, version uint64, filter groupFilter) (object, error) {
-	o, err := s.readOnce(ctx, tenantID, version, filter)
-	if errkind.Of(err) == errkind.Corrupt {
-		o, err = s.readOnce(ctx, tenantID, version, filter)
-	}
-	if errkind.Of(err) == errkind.Corrupt {
-		s.metrics.corrupt.Inc()
-	}
-	return o, err
+// readObject reads one version of a tenant's rules, without keeping it in memory.
+func (s *Store) readObject(ctx context.Context, tenantID string, version uint64, filter groupFilter) (*Set, error) {
+	set, err := s.versionLog(tenantID, filter).Read(ctx, version)
+	s.metrics.countRead(err)
+	return set, err
 }
 
-func (s *Store) readOnce(ctx context.Context, tenantID string, version uint64, filter groupFilter) (object, error) {
-	key := versions.Key(tenantPrefix(tenantID), version)
-	body, err := s.bkt.Get(ctx, key)
-	if err != nil {
-		return object{}, errkind.Transient(err)
-	}
-	data, err := io.ReadAll(io.LimitReader(body, maxSetBytes))
-	if err := errors.Join(err, body.Close()); err != nil {
-		return object{}, errkind.Transient(fmt.Errorf("read %s: %w", key, err))
-	}
+// keepVersions is the number of latest versions of a tenant's rules that are never pruned. If the
+// latest version is corrupt, an operator can delete it to fall back to the previous version.
+const keepVersions = 3
 
-	o, err := decode(ctx, data, filter)
-	if err == nil && (o.Tenant != tenantID || o.Version != version) {
-		err = errkind.New(errkind.Corrupt,
-			"rules file in the bucket contains version %d of the rules of tenant %s, but its path has a different "+
-				"version or tenant", o.Version, o.Tenant)
+// versionLog returns the log of a tenant's rules. Its reads pass each group through filter.
+func (s *Store) versionLog(tenantID string, filter groupFilter) versions.Log[*Set] {
+	return versions.Log[*Set]{
+		Bucket: s.bkt, Prefix: tenantPrefix(tenantID), MaxBytes: maxSetBytes, Keep: keepVersions,
+		Decode: func(ctx context.Context, version uint64, data []byte) (*Set, error) {
+			o, err := decode(ctx, data, filter)
+			if err != nil {
+				return nil, err
+			}
+			if o.Tenant != tenantID || o.Version != version {
+				return nil, errkind.New(errkind.Corrupt,
+					"rules file in the bucket contains version %d of the rules of tenant %s, but its path has a "+
+						"different version or tenant", o.Version, o.Tenant)
+			}
+			return &o.Set, nil
+		},
 	}
-	if err != nil {
-		return object{}, fmt.Errorf("read %s: %w", key, err)
-	}
-	return o, nil
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -270,24 +271,44 @@ func TestPausedWriterRetriesPrunedVersion(t *testing.T) {
 	})
 }
 
-// A write must succeed even if another writer has already built a later version on top of it.
+// A write must succeed even if other writers have already built later versions on top of it.
 func TestWriteSucceedsIfSupersededImmediately(t *testing.T) {
-	inner := bucket.NewInMemory()
-	bkt := faultbucket.New(t, inner, nil)
-	lists := 0
-	bkt.SetPlan(func(op faultbucket.Op) faultbucket.Fault {
-		if op.Method == "List" {
-			if lists++; lists == 3 { // The third listing follows the upload.
-				store(t, newStore(inner), "t", group("n", "other", "up"))
-				return faultbucket.Custom
+	for _, others := range [][]string{{"n/a"}, {"n/a", "n/b"}} {
+		inner, lists := bucket.NewInMemory(), 0
+		bkt := faultbucket.New(t, inner, func(op faultbucket.Op) faultbucket.Fault {
+			if op.Method == "List" {
+				if lists++; lists == 3 { // The third listing follows the upload.
+					for _, name := range others {
+						store(t, newStore(inner), "t", group("n", path.Base(name), "up"))
+					}
+					return faultbucket.Custom
+				}
 			}
-		}
-		return faultbucket.None
+			return faultbucket.None
+		})
+		require.Equal(t, uint64(1), store(t, newStore(bkt), "t", group("n", "own", "up")).Version)
+		set, err := newStore(inner).Get(t.Context(), "t")
+		require.NoError(t, err)
+		require.Equal(t, append([]string{"n/own"}, others...), names(set))
+	}
+}
+
+// A purge frees all numbers at once. The version of a late writer has the purged rules, and must not stay.
+func TestLateWriterDoesNotRestorePurgedRules(t *testing.T) {
+	bkt := bucket.NewInMemory()
+	fast := newStore(bkt)
+	store(t, fast, "t", group("n", "secret", "up"))
+	purge := sync.OnceFunc(func() {
+		store(t, fast, "t", group("n", "other", "up"))
+		require.NoError(t, fast.Purge(t.Context(), "t"))
 	})
-	require.Equal(t, uint64(1), store(t, newStore(bkt), "t", group("n", "own", "up")).Version)
-	set, err := newStore(inner).Get(t.Context(), "t")
+	set, err := newStore(bkt).Update(t.Context(), "t", func(groups []Group) ([]Group, error) {
+		purge()
+		return append(groups, group("n", "late", "up")), nil
+	})
 	require.NoError(t, err)
-	require.Equal(t, []string{"n/own", "n/other"}, names(set))
+	require.Equal(t, []string{"n/late"}, names(set))
+	require.NotContains(t, buckettest.Keys(t, bkt, tenantPrefix("t"), true), versions.Key(tenantPrefix("t"), 2))
 }
 
 func TestLimits(t *testing.T) {

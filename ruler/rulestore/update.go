@@ -100,13 +100,13 @@ func (s *Store) applyBatch(ctx context.Context, tenantID string, batch []*reques
 			if err := s.admitTenant(ctx, old); err != nil {
 				return err
 			}
-			if next, err = s.write(ctx, old, groups, &reserved); err != nil {
-				s.metrics.writes.WithLabelValues(outcomeFailed).Inc()
+			next, err = s.write(ctx, old, groups, &reserved)
+			if errors.Is(err, versions.ErrRetry) {
+				continue
+			}
+			if err != nil {
 				return fmt.Errorf("failed to update the stored rule groups of tenant %s: %w", tenantID, err)
 			}
-		}
-		if next == nil {
-			continue
 		}
 
 		for _, r := range batch {
@@ -199,15 +199,16 @@ func (s *Store) checkLimits(tenantID string, old, next []Group) error {
 	return nil
 }
 
-// write stores the given rule groups in the bucket as a new version of a tenant's rules. The new
-// version number is old.Version+1. If another writer has used that number first, write returns
-// (nil, nil), and the caller must retry the change.
-func (s *Store) write(ctx context.Context, old *Set, groups []Group, reserved *memaccount.Charge) (*Set, error) {
-	next := &Set{Tenant: old.Tenant, Version: old.Version + 1, Groups: groups, writeID: rand.Text()}
+// write stores the given rule groups as the successor of old. After versions.ErrRetry, the caller must
+// repeat the change.
+func (s *Store) write(ctx context.Context, old *Set, groups []Group, reserved *memaccount.Charge) (_ *Set, err error) {
+	stored := versions.Result[*Set]{Outcome: versions.Failed}
+	defer func() { s.metrics.countWrite(stored.Outcome) }()
+
+	next := &Set{Tenant: old.Tenant, Version: old.Version + 1, Groups: groups, writeID: rand.Text(), after: old.writeID}
 	working := s.accounts.NewCharge(old.Tenant, memaccount.Requests)
 	defer working.Release()
-	o := object{WriteID: next.writeID, After: old.writeID, Set: *next}
-	var err error
+	o := object{WriteID: next.writeID, After: next.after, Set: *next}
 	if o.Groups, err = s.withStoredText(ctx, old, groups, &working); err != nil {
 		return nil, err
 	}
@@ -217,90 +218,51 @@ func (s *Store) write(ctx context.Context, old *Set, groups []Group, reserved *m
 	}
 	working.Force(int64(cap(data)))
 
-	if putErr := s.bkt.PutIfAbsent(ctx, versions.Key(tenantPrefix(next.Tenant), next.Version), data); putErr != nil {
-		// The upload may have succeeded even though it returned a conflict, an error or no
-		// response.
-		existing, err := s.readObject(ctx, next.Tenant, next.Version, omit)
-		switch {
-		// The version existed and has been pruned, so old is long outdated.
-		case errors.Is(err, bucket.ErrNotFound) && errors.Is(putErr, bucket.ErrExists):
-			return nil, nil //nolint:nilnil // a nil Set requests a retry
-		case errors.Is(err, bucket.ErrNotFound):
-			return nil, errkind.Transient(putErr)
-		case err != nil:
-			return nil, fmt.Errorf("failed to check whether the rules were saved: %w (upload error: %w)", err, putErr)
-		case existing.WriteID != next.writeID:
-			s.metrics.writes.WithLabelValues(outcomeConflict).Inc()
-			s.NoteVersion(existing.Tenant, existing.Version)
-			return nil, nil //nolint:nilnil // a nil Set requests a retry
-		}
-	}
-
-	list, err := versions.List(ctx, s.bkt, tenantPrefix(next.Tenant))
+	log := s.versionLog(next.Tenant, omit)
+	stored, err = log.Append(ctx, versions.Write[*Set]{
+		Number: next.Version, Data: data,
+		Is:      func(other *Set) bool { return other.writeID == next.writeID },
+		Compare: func(newest *Set) (versions.Relation, error) { return descent(ctx, log, next, newest) },
+	})
 	if err != nil {
+		s.metrics.countRead(err)
+		if stored.Other != nil {
+			s.NoteVersion(next.Tenant, next.Version)
+		}
+		if stored.Outcome == versions.Outdated {
+			s.log.Warn("rule group update did not take effect because another process stored newer updates first, "+
+				"retrying", "tenant", next.Tenant, "version", next.Version, "err", err)
+		}
 		return nil, err
 	}
-	if len(list) > 0 && list[len(list)-1].Number > next.Version {
-		if follows, err := s.isFollowed(ctx, next); err != nil || !follows {
-			return nil, err
-		}
-	}
 
-	s.metrics.writes.WithLabelValues(outcomeSuccess).Inc()
 	s.remember(next, reserved)
-	if len(list) > 0 {
-		s.noteListed(next, list[len(list)-1])
-	}
+	s.noteListed(next, versions.Newest(stored.Versions))
 	for _, fn := range s.onChange {
 		fn(next.Tenant, next.Version)
 	}
-	s.prune(ctx, next.Tenant, list)
+	if err := log.Prune(ctx, stored.Versions); err != nil { // The next write tries again.
+		s.log.Warn("failed to delete old versions of the tenant's rules from the bucket", "tenant", next.Tenant,
+			"err", err)
+	}
 	return next, nil
 }
 
-// isFollowed reports whether a rule update that this process has just written (the "set" argument)
-// took effect, given that newer updates already exist. Each update is stored as a numbered version.
-// It took effect if the next version was built on it. Otherwise, isFollowed deletes the update from
-// the bucket.
-func (s *Store) isFollowed(ctx context.Context, set *Set) (bool, error) {
-	// An update can be lost if this process pauses for a long time before it writes version N.
-	// Meanwhile, another process may write its own version N, write newer versions, and delete
-	// version N again. The late write then succeeds, but no newer version includes it.
-	successor, err := s.readObject(ctx, set.Tenant, set.Version+1, omit)
-	if err == nil && successor.After == set.writeID {
-		return true, nil
+// descent reports whether newest descends from written. A change of rules need not be idempotent, so the
+// groups do not tell. But each version names its predecessor, and each writer builds on the newest
+// listed version, so the direct successor of written decides.
+func descent(ctx context.Context, log versions.Log[*Set], written, newest *Set) (_ versions.Relation, err error) {
+	successor := newest
+	if newest.Version > written.Version+1 {
+		successor, err = log.Read(ctx, written.Version+1)
 	}
-	if err != nil && !errors.Is(err, bucket.ErrNotFound) {
-		return false, err
+	switch {
+	case err == nil && successor.after == written.writeID:
+		return versions.Includes, nil
+	case err == nil || errors.Is(err, versions.ErrAbsent):
+		return versions.Unrelated, nil
 	}
-
-	s.metrics.writes.WithLabelValues(outcomeOutdated).Inc()
-	err = s.bkt.Delete(ctx, versions.Key(tenantPrefix(set.Tenant), set.Version))
-	s.log.Warn("rule group update did not take effect because another process stored newer updates first, retrying",
-		"tenant", set.Tenant, "version", set.Version, "err", err)
-	return false, nil // If the deletion failed, the version is harmless because it is never the latest.
-}
-
-// keepVersions is the number of latest versions of a tenant's rules that are never pruned. If the
-// latest version is corrupt, an operator can delete it to fall back to the previous version.
-const keepVersions = 3
-
-// prune deletes the obsolete versions of a tenant's rules. A failure is logged, and the next write
-// tries again.
-func (s *Store) prune(ctx context.Context, tenantID string, list []versions.Version) {
-	var old []string
-	for i, v := range list {
-		if versions.Replaced(list, i, keepVersions) {
-			old = append(old, versions.Key(tenantPrefix(tenantID), v.Number))
-		}
-	}
-	if len(old) == 0 {
-		return
-	}
-	if err := s.bkt.Delete(ctx, old...); err != nil {
-		s.log.Warn("failed to delete old versions of the tenant's rules from the bucket", "tenant", tenantID,
-			"versions", len(old), "err", err)
-	}
+	return versions.Lacks, err
 }
 
 // Purge permanently deletes all rules of a tenant. Rules are stored as numbered versions, and Purge
@@ -308,23 +270,23 @@ func (s *Store) prune(ctx context.Context, tenantID string, list []versions.Vers
 // idempotent, and several processes may call it concurrently.
 func (s *Store) Purge(ctx context.Context, tenantID string) error {
 	for {
-		list, err := versions.List(ctx, s.bkt, tenantPrefix(tenantID))
+		corrupt := false
+		newest, list, err := s.versionLog(tenantID, omit).Latest(ctx, func(v versions.Version) (*Set, error) {
+			if v.Number == 0 {
+				return &Set{}, nil
+			}
+			set, err := s.readObject(ctx, tenantID, v.Number, omit)
+			if corrupt = errkind.Of(err) == errkind.Corrupt; corrupt { // A corrupt version is purged like any other.
+				return &Set{Tenant: tenantID, Version: v.Number}, nil
+			}
+			return set, err
+		})
 		if err != nil || len(list) == 0 {
 			return err
 		}
-
-		newest := &Set{Tenant: tenantID, Version: list[len(list)-1].Number}
-		o, err := s.readObject(ctx, tenantID, newest.Version, omit)
-		switch {
-		case errors.Is(err, bucket.ErrNotFound):
-			continue
-		case err == nil:
-			newest = &o.Set
-		case errkind.Of(err) != errkind.Corrupt: // A corrupt version is purged like any other.
-			return err
-		}
-		if err != nil || len(newest.Groups) > 0 {
-			if _, err := s.write(ctx, newest, nil, &memaccount.Charge{}); err != nil {
+		if corrupt || len(newest.Groups) > 0 {
+			_, err := s.write(ctx, newest, nil, &memaccount.Charge{})
+			if err != nil && !errors.Is(err, versions.ErrRetry) {
 				return fmt.Errorf("failed to purge rules of tenant %s: %w", tenantID, err)
 			}
 			continue

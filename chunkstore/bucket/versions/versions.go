@@ -1,9 +1,10 @@
-// Package versions defines the object keys and the pruning rule for versioned data in a bucket.
+// Package versions stores a small value in a bucket as a log of numbered versions, for writers that do
+// not coordinate.
 //
-// Each version is an immutable object with a number that starts at 1. A writer creates the next
-// version with a conditional put that fails if the number is taken. Key and ParseKey convert
-// between numbers and keys, List finds the existing versions, and Replaced decides whether a
-// version can be deleted. The contents are read and written by the packages manifest and rulestore.
+// Each version is an immutable object with a number that starts at 1, and the highest number is the
+// current value. To change the value, a writer calls Log.Latest, derives the next version and calls
+// Log.Append. It starts again after ErrRetry, and calls Log.Prune after a success. The caller supplies
+// the encoding, the cache and the backoff. See chunkstore/docs/versions.md for the protocol.
 package versions
 
 import (
@@ -59,6 +60,14 @@ func List(ctx context.Context, bkt bucket.Bucket, prefix string) (list []Version
 		return nil
 	})
 	return list, errkind.Transient(err)
+}
+
+// Newest returns the last entry of a result of List, or the zero Version.
+func Newest(list []Version) Version {
+	if len(list) == 0 {
+		return Version{}
+	}
+	return list[len(list)-1]
 }
 
 // ReplaceableAfter is how long an old version of a versioned object stays in the bucket after the

@@ -18,8 +18,8 @@ const maxRunBytes = 64
 // ReadRun returns the latest run ID of a disk, or "", and the version to pass to ReplaceRun.
 func ReadRun(ctx context.Context, bkt bucket.Bucket, storageID string) (run string, version uint64, _ error) {
 	prefix := runsPrefix + storageID + "/"
-	version, err := newestVersion(ctx, bkt, prefix)
-	if err != nil || version == 0 {
+	list, err := versions.List(ctx, bkt, prefix)
+	if version = versions.Newest(list).Number; err != nil || version == 0 {
 		return "", 0, err
 	}
 	data, err := bucket.ReadConfirmed(ctx, bkt, versions.Key(prefix, version), maxRunBytes)

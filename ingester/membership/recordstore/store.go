@@ -5,6 +5,7 @@ package recordstore
 
 import (
 	"bytes"
+	"cmp"
 	"compress/gzip"
 	"context"
 	"encoding/json"
@@ -45,34 +46,30 @@ var (
 // known is the caller's newest record, or nil. If the bucket is behind, because it was copied or
 // restored, Latest writes known back.
 func Latest(ctx context.Context, bkt bucket.Bucket, known *record.Record) (*record.Record, error) {
-	epoch, err := newestVersion(ctx, bkt, Prefix)
+	log := versionLog(bkt)
+	latest, _, err := log.Latest(ctx, nil)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("read the membership record: %w", err)
 	}
-	latest := &record.Record{}
-	if epoch > 0 {
-		if latest, err = read(ctx, bkt, epoch); err != nil {
-			return nil, err
-		}
-	}
+	latest = cmp.Or(latest, &record.Record{})
 
 	switch {
 	case known == nil || known.Epoch == 0:
 		return latest, nil
-	case epoch > 0 && latest.Cluster != known.Cluster:
+	case latest.Epoch > 0 && latest.Cluster != known.Cluster:
 		return nil, ErrDiverged
-	case epoch < known.Epoch:
+	case latest.Epoch < known.Epoch:
 		return known, write(ctx, bkt, known)
 	}
-	same := latest
-	if epoch > known.Epoch {
-		same, err = read(ctx, bkt, known.Epoch)
+
+	isKnown := func(stored *record.Record) bool { return reflect.DeepEqual(stored, known) }
+	diverged := !isKnown(latest)
+	if latest.Epoch > known.Epoch { // The known epoch is absent if another ingester has written a later epoch back.
+		if diverged, err = log.Lost(ctx, known.Epoch, latest.Epoch, isKnown); err != nil {
+			return nil, fmt.Errorf("read the membership record: %w", err)
+		}
 	}
-	switch {
-	case errors.Is(err, bucket.ErrNotFound): // Another ingester has written a later epoch back.
-	case err != nil:
-		return nil, err
-	case !reflect.DeepEqual(same, known):
+	if diverged {
 		return nil, ErrDiverged
 	}
 	return latest, nil
@@ -106,36 +103,25 @@ func Update(
 		if err = writeNext(ctx, bkt, latest, next, complete); err == nil {
 			return next, nil
 		}
-		lost := errors.Is(err, bucket.ErrExists) || errors.Is(err, bucket.ErrConflict)
+		lost := errors.Is(err, versions.ErrRetry) || errors.Is(err, bucket.ErrConflict) // A receipt can conflict too.
 		if !lost || service.Wait(ctx, rand.N(backoff)) != nil {
 			return nil, err
 		}
 	}
 }
 
-func newestVersion(ctx context.Context, bkt bucket.Bucket, prefix string) (uint64, error) {
-	list, err := versions.List(ctx, bkt, prefix)
-	if err != nil || len(list) == 0 {
-		return 0, err
+// versionLog returns the log of the epochs. It is never pruned, so a late writer always finds its number taken.
+func versionLog(bkt bucket.Bucket) versions.Log[*record.Record] {
+	return versions.Log[*record.Record]{
+		Bucket: bkt, Prefix: Prefix, MaxBytes: maxRecordBytes,
+		Decode: func(_ context.Context, epoch uint64, data []byte) (*record.Record, error) {
+			rec, err := decode(bytes.NewReader(data))
+			if err == nil && rec.Epoch != epoch {
+				err = fmt.Errorf("the object contains epoch %d", rec.Epoch)
+			}
+			return rec, errkind.Wrap(errkind.Unavailable, err) // No repair exists, so callers can only retry.
+		},
 	}
-	return list[len(list)-1].Number, nil
-}
-
-func read(ctx context.Context, bkt bucket.Bucket, epoch uint64) (*record.Record, error) {
-	key := versions.Key(Prefix, epoch)
-	body, err := bkt.Get(ctx, key)
-	if err != nil {
-		return nil, fmt.Errorf("read the membership record: %w", errkind.Transient(err))
-	}
-	defer body.Close()
-	rec, err := decode(body)
-	if err == nil && rec.Epoch != epoch {
-		err = fmt.Errorf("the object contains epoch %d", rec.Epoch)
-	}
-	if err != nil {
-		return nil, errkind.New(errkind.Unavailable, "read the membership record %s: %w", key, err)
-	}
-	return rec, nil
 }
 
 func decode(body io.Reader) (*record.Record, error) {
@@ -159,7 +145,8 @@ func write(ctx context.Context, bkt bucket.Bucket, rec *record.Record) error {
 	zipped := gzip.NewWriter(&data)
 	err := errors.Join(rec.Validate(), json.NewEncoder(zipped).Encode(rec), zipped.Close())
 	if err == nil {
-		err = errkind.Transient(bkt.PutIfAbsent(ctx, versions.Key(Prefix, rec.Epoch), data.Bytes()))
+		// A record has no write ID. Two writers can produce equal records, and only one of them may succeed.
+		_, err = versionLog(bkt).Append(ctx, versions.Write[*record.Record]{Number: rec.Epoch, Data: data.Bytes()})
 	}
 	if err != nil {
 		return fmt.Errorf("write the membership record: %w", err)
