@@ -1,9 +1,6 @@
 package compactor
 
 import (
-	"encoding/json"
-	"maps"
-	"slices"
 	"testing"
 	"time"
 
@@ -129,16 +126,4 @@ func TestFormatChangesWaitForTheJobsOfOtherTenants(t *testing.T) {
 		require.True(t, runsBefore(idle, rollup, busy, change))
 		require.True(t, runsBefore(idle, change, busy, rollup))
 	}
-}
-
-// A compactor rejects a task with an unknown field, so a new field must be omitted until its format level applies.
-func TestPlainTaskHasOnlyTheFieldsOfRelease020(t *testing.T) {
-	data, err := json.Marshal(task{}) //nolint:staticcheck // A lent job has no Salvage.
-	require.NoError(t, err)
-	var fields struct{ Job map[string]any }
-	require.NoError(t, json.Unmarshal(data, &fields))
-	require.Equal(t, []string{
-		"DeletedThrough", "Deletions", "Expired", "Inputs", "Labels", "Level", "Salvage", "Shard", "SplitInto", "ULID",
-		"Writer",
-	}, slices.Sorted(maps.Keys(fields.Job)))
 }

@@ -181,7 +181,7 @@ func (p *pageBuilder) encodeChunks(b []byte, mint int64) []byte {
 		i += n
 	}
 
-	// Only packed blocks have this column, so earlier releases can read the pages of all other blocks.
+	// Only packed blocks have this column.
 	if slices.ContainsFunc(p.chunks, func(c Chunk) bool { return c.List != 0 }) {
 		for _, c := range p.chunks {
 			b = binary.LittleEndian.AppendUint32(b, c.List)

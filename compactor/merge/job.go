@@ -58,9 +58,8 @@ type Job struct {
 	// SplitInto, if not 0, is a higher manifest.HashShard.Count than that of Shard. The job then writes one
 	// block for each of these shards that lies within Shard. Their IDs are derived from ULID.
 	SplitInto int
-	// Format selects the encoding of the float chunks in the outputs. Compactors of 0.2.0 reject a lent job
-	// that has this field.
-	Format manifest.Format `json:",omitempty"`
+	// Format selects the encoding of the float chunks in the outputs.
+	Format manifest.Format
 }
 
 // Salvage holds the data that can still be read from a corrupt block, so that a compaction can

@@ -212,7 +212,7 @@ func (c *Config) Validate() error {
 func (c *Config) rejectOtherBackends() (errs []error) {
 	var defaults Config
 	defaults.RegisterFlags(flag.NewFlagSet("", flag.ContinueOnError))
-	// The memory plan sets this size for every backend, and earlier releases printed another default.
+	// The memory plan sets this size for every backend.
 	defaults.S3.UploadBufferBytes = c.S3.UploadBufferBytes
 
 	for _, section := range []struct {
