@@ -335,11 +335,11 @@ func TestRunDuringScanSkipsDelays(t *testing.T) {
 		w := newFixture(t, bucket.NewInMemory())
 		w.add("acme", 3, midnight(), midnight().Add(24*time.Hour))
 		dontWait := make(chan bool)
-		w.Compactor.plan = func(_ *manifest.Manifest, _ time.Time, l plan.Limits) *plan.Plan {
+		w.scanner.plan = func(_ *manifest.Manifest, _ time.Time, l plan.Limits) *plan.Plan {
 			dontWait <- l.DontWait
 			return &plan.Plan{}
 		}
-		go w.scan(t.Context(), w.tenant("acme"))
+		go w.scanner.scan(t.Context(), w.tenants.track("acme"))
 		synctest.Wait()
 		done := make(chan error, 1)
 		go func() {
@@ -352,7 +352,7 @@ func TestRunDuringScanSkipsDelays(t *testing.T) {
 		require.True(t, <-dontWait, "the earlier scan must not end the request")
 		require.NoError(t, <-done)
 
-		go w.scan(t.Context(), w.tenant("acme"))
+		go w.scanner.scan(t.Context(), w.tenants.track("acme"))
 		require.False(t, <-dontWait, "the request ends when no jobs remain")
 	})
 }
@@ -455,8 +455,8 @@ func TestStallTimeout(t *testing.T) {
 func TestScanPanicAffectsOneTenant(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		w := newFixture(t, bucket.NewInMemory())
-		planned := w.Compactor.plan
-		w.Compactor.plan = func(m *manifest.Manifest, now time.Time, l plan.Limits) *plan.Plan {
+		planned := w.scanner.plan
+		w.scanner.plan = func(m *manifest.Manifest, now time.Time, l plan.Limits) *plan.Plan {
 			if m.Tenant == "bad" {
 				panic("index out of range")
 			}

@@ -272,10 +272,10 @@ func TestMissingMetaIsRewritten(t *testing.T) {
 	_, err = w.owner.Add(t.Context(), "acme", b.Entry)
 	require.NoError(t, err)
 	w.opts.Problems = missingObjects{b.Entry.ULID, blockgen.ULID(1, 1)}
-	state := w.tenant("acme")
-	w.exclude(state, b.Entry.ULID, repairBlock, exclusionTime, "")
+	state := w.tenants.track("acme")
+	w.repairer.exclude(state, b.Entry.ULID, repairBlock, exclusionTime, "")
 	for _, scan := range []func(){
-		func() { w.scan(t.Context(), state) },
+		func() { w.scanner.scan(t.Context(), state) },
 		func() { _, err = w.Run(t.Context(), "acme", true) },
 	} {
 		require.NoError(t, bkt.Delete(t.Context(), block.Key("acme", b.Entry.ULID, block.MetaName)))
@@ -341,7 +341,7 @@ func TestRepairAfterSuspend(t *testing.T) {
 	require.NoError(t, err)
 	m, err := owner.Refresh(t.Context(), "acme")
 	require.NoError(t, err)
-	require.ErrorIs(t, c.repairBlock(t.Context(), m, m.Blocks[0], errors.New("a test")), errStale)
+	require.ErrorIs(t, c.repairer.repairBlock(t.Context(), m, m.Blocks[0], errors.New("a test")), errStale)
 	m, err = owner.Refresh(t.Context(), "acme")
 	require.NoError(t, err)
 	require.Equal(t, b.Entry.ULID, m.Blocks[0].ULID)

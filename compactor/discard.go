@@ -14,13 +14,13 @@ import (
 // discardRejected deletes the output of a job that erased samples, if swapErr proves that the change was
 // not applied. The deletion or retention rule may have been withdrawn, so the output must never replace
 // its inputs. The bucket cleanup deletes all other unused outputs after a day.
-func (c *Compactor) discardRejected(ctx context.Context, tenantID string, change manifest.Change, swapErr error) {
+func (r *runner) discardRejected(ctx context.Context, tenantID string, change manifest.Change, swapErr error) {
 	rejected := errors.Is(swapErr, errStale) || errors.Is(swapErr, manifest.ErrConflict)
 	if !rejected || change.NothingErased || len(change.Add) == 0 {
 		return
 	}
 
-	m, err := c.manifests.Refresh(ctx, tenantID)
+	m, err := r.manifests.Refresh(ctx, tenantID)
 	unlisted := func(id ulid.ULID) bool {
 		_, listed := m.Find(id)
 		return !listed
@@ -28,11 +28,11 @@ func (c *Compactor) discardRejected(ctx context.Context, tenantID string, change
 	for i := 0; i < len(change.Add) && err == nil; i++ {
 		// The manifest may have been rebuilt during the job, and the output may now be the only copy.
 		if output := change.Add[i].ULID; unlisted(output) && !slices.ContainsFunc(change.Replace, unlisted) {
-			err = block.Delete(ctx, c.bkt, tenantID, output)
+			err = block.Delete(ctx, r.bkt, tenantID, output)
 		}
 	}
 	if err != nil {
-		c.log.Warn("deleting a rejected compaction output failed", "tenant", tenantID, "block", change.Add[0].ULID,
+		r.log.Warn("deleting a rejected compaction output failed", "tenant", tenantID, "block", change.Add[0].ULID,
 			"err", err)
 	}
 }

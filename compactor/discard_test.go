@@ -41,8 +41,8 @@ func TestRebuildIgnoresWithdrawnRewrite(t *testing.T) {
 
 func testWithdrawnRewrite(t *testing.T, w *rulesFixture, withdraw func(), crash error) {
 	outputs := make(chan ulid.ULID, 1)
-	w.merge = func(ctx context.Context, id string, j merge.Job, p *merge.Progress) (*merge.Result, error) {
-		res, err := w.mergeBlocks(ctx, id, j, p)
+	w.runner.merge = func(ctx context.Context, id string, j merge.Job, p *merge.Progress) (*merge.Result, error) {
+		res, err := w.runner.mergeBlocks(ctx, id, j, p)
 		withdraw()
 		outputs <- j.ULID
 		return res, errors.Join(err, crash)

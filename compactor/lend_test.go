@@ -40,7 +40,8 @@ func newLendingPair(t *testing.T, setup func(peer *fixture)) (owner, peer *fixtu
 	go func() { _ = server.Serve(listener) }()
 	t.Cleanup(server.Stop)
 	peer.start()
-	poll.Until(t, func() bool { return peer.idleWorkers[rangePool].Load() == 1 }, time.Minute, 5*time.Millisecond)
+	poll.Until(t, func() bool { return peer.runner.idleWorkers[rangePool].Load() == 1 },
+		time.Minute, 5*time.Millisecond)
 
 	conns, err := grpcpool.New(grpcpool.Config{SilenceTimeout: 10 * time.Second}, nil,
 		slog.New(slog.DiscardHandler), nil)
@@ -57,12 +58,12 @@ func (w *fixture) startLentJob() (*jobRun, pool) {
 	w.ship("acme", 3, 5, weeksAgo(3))
 	_, err := w.Run(w.t.Context(), "acme", false)
 	require.NoError(w.t, err)
-	p := poolOf(&w.tenant("acme").jobs[0])
+	p := poolOf(&w.tenants.track("acme").jobs[0])
 	var loan *lending.Loan
-	poll.Until(w.t, func() bool { loan = w.reserve(w.t.Context(), p); return loan != nil },
+	poll.Until(w.t, func() bool { loan = w.runner.lender.reserve(w.t.Context(), p); return loan != nil },
 		time.Minute, 5*time.Millisecond)
 	w.t.Cleanup(loan.Close)
-	a, _, _ := w.take(p, loan)
+	a, _, _ := w.tenants.take(w.now(), p, loan)
 	require.NotNil(w.t, a)
 	return a, p
 }
@@ -84,7 +85,7 @@ func TestPeerSplitsBlocks(t *testing.T) {
 	owner, _ := newLendingPair(t, func(*fixture) {})
 	owner.cfg.ShardSeries = 3
 	a, _ := owner.startLentJob()
-	require.NoError(t, owner.runJob(t.Context(), a))
+	require.NoError(t, owner.runner.runJob(t.Context(), a))
 	require.Equal(t, "compactor/peer", owner.manifest("acme").Blocks[1].Writer)
 	require.EqualValues(t, 5*120, owner.check("acme"))
 }
@@ -92,7 +93,7 @@ func TestPeerSplitsBlocks(t *testing.T) {
 func TestLentJobReportsProgressAndCanBeStopped(t *testing.T) {
 	canceled := make(chan struct{})
 	owner, _ := newLendingPair(t, func(peer *fixture) {
-		peer.merge = func(ctx context.Context, _ string, _ merge.Job, p *merge.Progress) (*merge.Result, error) {
+		peer.runner.merge = func(ctx context.Context, _ string, _ merge.Job, p *merge.Progress) (*merge.Result, error) {
 			p.AddRead(7)
 			<-ctx.Done()
 			close(canceled)
@@ -101,16 +102,16 @@ func TestLentJobReportsProgressAndCanBeStopped(t *testing.T) {
 	})
 	a, p := owner.startLentJob()
 	result := make(chan error, 1)
-	go func() { result <- owner.runJob(t.Context(), a) }()
+	go func() { result <- owner.runner.runJob(t.Context(), a) }()
 	poll.Until(t, func() bool { return owner.status("acme").Running[0].Progress.BytesRead == 7 },
 		time.Minute, 5*time.Millisecond)
 	require.Equal(t, "peer", owner.status("acme").Running[0].Peer)
-	require.Nil(t, owner.reserve(t.Context(), p), "a busy peer must reject jobs")
+	require.Nil(t, owner.runner.lender.reserve(t.Context(), p), "a busy peer must reject jobs")
 
 	owner.Stop("acme")
 	require.ErrorIs(t, <-result, errTenantDeleted)
 	<-canceled
-	require.Empty(t, owner.peerFailedAt)
+	require.Empty(t, owner.runner.lender.failedAt)
 }
 
 func TestJobThatFailsOnPeerIsRetriedLocally(t *testing.T) {
@@ -120,30 +121,30 @@ func TestJobThatFailsOnPeerIsRetriedLocally(t *testing.T) {
 			return &merge.CorruptInput{ULID: job.Inputs[0].ULID, Err: errors.New("bad memory")}
 		},
 		"shutdown": func(ctx context.Context, peer *fixture, _ merge.Job) error {
-			peer.borrowing.Drain()
+			peer.runner.borrowing.Drain()
 			<-ctx.Done()
 			return ctx.Err()
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			owner, _ := newLendingPair(t, func(peer *fixture) {
-				peer.merge = peer.merger.Merge
+				peer.runner.merge = peer.merger.Merge
 				peer.merger.setFault(func(ctx context.Context, _ string, j merge.Job) error {
 					return fail(ctx, peer, j)
 				})
 			})
 			a, p := owner.startLentJob()
 			before := owner.manifest("acme")
-			owner.work(t.Context(), a)
+			owner.runner.work(t.Context(), a)
 			require.Equal(t, before, owner.manifest("acme"))
 			require.Contains(t, owner.status("acme").LastError, "on compactor peer")
-			require.Contains(t, owner.peerFailedAt, "peer")
+			require.Contains(t, owner.runner.lender.failedAt, "peer")
 			require.Positive(t, testutil.ToFloat64(owner.metrics.lendingFailedAt))
 
 			owner.clockSkew.Store(int64(firstRetry))
-			require.False(t, owner.hasBacklog(p))
-			a, _, _ = owner.take(p, nil)
-			owner.work(t.Context(), a)
+			require.False(t, owner.runner.hasBacklog(p))
+			a, _, _ = owner.tenants.take(owner.now(), p, nil)
+			owner.runner.work(t.Context(), a)
 			require.EqualValues(t, 5*120, owner.check("acme"))
 		})
 	}
@@ -159,29 +160,33 @@ func TestPeerRejectsTaskWithUnknownField(t *testing.T) {
 
 func TestOwnerRejectsOutputThatIsNotInItsBucket(t *testing.T) {
 	owner, _ := newLendingPair(t, func(peer *fixture) {
-		peer.merge = func(ctx context.Context, id string, job merge.Job, p *merge.Progress) (*merge.Result, error) {
-			result, err := peer.mergeBlocks(ctx, id, job, p)
+		peer.runner.merge = func(
+			ctx context.Context, id string, job merge.Job, p *merge.Progress,
+		) (*merge.Result, error) {
+			result, err := peer.runner.mergeBlocks(ctx, id, job, p)
 			return result, errors.Join(err, block.Delete(ctx, peer.bkt, id, job.ULID))
 		}
 	})
 	a, _ := owner.startLentJob()
 	before := owner.manifest("acme")
-	require.Equal(t, outcomeUnavailable, classify(t.Context(), owner.runJob(t.Context(), a)))
+	require.Equal(t, outcomeUnavailable, classify(t.Context(), owner.runner.runJob(t.Context(), a)))
 	require.Equal(t, before, owner.manifest("acme"))
-	require.Contains(t, owner.peerFailedAt, "peer")
+	require.Contains(t, owner.runner.lender.failedAt, "peer")
 }
 
 func TestLentJobIsNotCommittedAfterOwnershipChange(t *testing.T) {
 	var owner *fixture
 	owner, _ = newLendingPair(t, func(peer *fixture) {
-		peer.merge = func(ctx context.Context, id string, job merge.Job, p *merge.Progress) (*merge.Result, error) {
+		peer.runner.merge = func(
+			ctx context.Context, id string, job merge.Job, p *merge.Progress,
+		) (*merge.Result, error) {
 			owner.fakeCluster.move(id, true)
-			return peer.mergeBlocks(ctx, id, job, p)
+			return peer.runner.mergeBlocks(ctx, id, job, p)
 		}
 	})
 	a, _ := owner.startLentJob()
 	before := owner.manifest("acme")
-	require.ErrorIs(t, owner.runJob(t.Context(), a), errNotOwner)
+	require.ErrorIs(t, owner.runner.runJob(t.Context(), a), errNotOwner)
 	require.Equal(t, before, owner.manifest("acme"))
 }
 
@@ -192,33 +197,33 @@ func TestPeerGetsOnlyJobsThatFitItsMemory(t *testing.T) {
 		peer.opts.Pressure = func() memory.Pressure { return memory.Pressure(pressure.Load()) }
 	})
 	pressure.Store(int64(memory.HighPressure))
-	require.Nil(t, owner.reserve(t.Context(), rangePool))
+	require.Nil(t, owner.runner.lender.reserve(t.Context(), rangePool))
 	pressure.Store(int64(memory.NoPressure))
 
 	small, p := owner.startLentJob()
 	require.Positive(t, small.job.EstimatedSeries)
-	state := owner.tenant("acme")
+	state := owner.tenants.track("acme")
 	clear(state.running)
 	state.jobs = state.jobs[:1]
 	state.jobs[0].EstimatedSeries = 1_000_000
-	lent, _, _ := owner.take(p, small.loan)
+	lent, _, _ := owner.tenants.take(owner.now(), p, small.loan)
 	require.Nil(t, lent)
-	local, _, _ := owner.take(p, nil)
+	local, _, _ := owner.tenants.take(owner.now(), p, nil)
 	require.NotNil(t, local)
 }
 
 func TestOwnerRejectsRollupThatIsNotInItsBucket(t *testing.T) {
 	owner, _ := newLendingPair(t, func(*fixture) {})
 	a, _ := owner.startLentJob()
-	owner.work(t.Context(), a)
+	owner.runner.work(t.Context(), a)
 	a.loan.Close()
 	var loan *lending.Loan
-	poll.Until(t, func() bool { loan = owner.reserve(t.Context(), otherPool); return loan != nil },
+	poll.Until(t, func() bool { loan = owner.runner.lender.reserve(t.Context(), otherPool); return loan != nil },
 		time.Minute, 5*time.Millisecond)
 	defer loan.Close()
-	a, _, _ = owner.take(otherPool, loan)
+	a, _, _ = owner.tenants.take(owner.now(), otherPool, loan)
 
 	owner.Compactor.bkt = bucket.NewInMemory()
-	require.ErrorContains(t, owner.runJob(t.Context(), a), "have 0 and 0 bytes")
+	require.ErrorContains(t, owner.runner.runJob(t.Context(), a), "have 0 and 0 bytes")
 	require.Empty(t, owner.manifest("acme").Rollups)
 }

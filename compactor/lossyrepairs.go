@@ -15,29 +15,29 @@ import (
 
 // allowLoss enforces Config.MaxLossyRepairs for the repair of a block. The manifests record the earlier repairs,
 // so a restart does not reset the count. The argument running is the number of other lossy repairs in progress.
-func (c *Compactor) allowLoss(ctx context.Context, tenantID string, id ulid.ULID, running int) error {
-	m, err := c.manifests.Refresh(ctx, tenantID)
+func (r *repairer) allowLoss(ctx context.Context, tenantID string, id ulid.ULID, running int) error {
+	m, err := r.manifests.Refresh(ctx, tenantID)
 	if err != nil {
 		return err
 	}
 	// An interrupted attempt may already have recorded the loss of this block.
 	count := running + len(slices.DeleteFunc(repair.Unreviewed(m), func(other ulid.ULID) bool { return other == id }))
-	c.mu.Lock()
-	for _, t := range c.tenants {
+	r.tenants.mu.Lock()
+	for _, t := range r.tenants.byID {
 		if t.id != tenantID {
 			count += t.sum.lossyRepairs
 		}
 	}
-	c.mu.Unlock()
+	r.tenants.mu.Unlock()
 
-	if count >= c.cfg.MaxLossyRepairs {
+	if count >= r.cfg.MaxLossyRepairs {
 		return fmt.Errorf("%w: %d lossy repairs await a review, and compactor.max_lossy_repairs is %d",
-			repair.ErrNeedsOperator, count, c.cfg.MaxLossyRepairs)
+			repair.ErrNeedsOperator, count, r.cfg.MaxLossyRepairs)
 	}
 	return nil
 }
 
-// withheldRepairs returns the number of blocks whose repair needs an operator. The caller must hold Compactor.mu.
+// withheldRepairs returns the number of blocks whose repair needs an operator. The caller must hold tenantTable.mu.
 func (t *tenantState) withheldRepairs() (n int) {
 	for key := range t.failures {
 		if key.action == withholdRepair {
@@ -47,7 +47,7 @@ func (t *tenantState) withheldRepairs() (n int) {
 	return n
 }
 
-// forgetWithheldRepairs removes the records of blocks that m no longer lists. The caller must hold Compactor.mu.
+// forgetWithheldRepairs removes the records of blocks that m no longer lists. The caller must hold tenantTable.mu.
 func (t *tenantState) forgetWithheldRepairs(m *manifest.Manifest) {
 	for key := range t.failures {
 		if key.action != withholdRepair {
@@ -63,15 +63,15 @@ func (t *tenantState) forgetWithheldRepairs(m *manifest.Manifest) {
 func (c *Compactor) CheckRepairs() error {
 	var tenants []string
 	var lossy, withheld int
-	c.mu.Lock()
-	for _, t := range c.tenants {
+	c.tenants.mu.Lock()
+	for _, t := range c.tenants.byID {
 		if n := t.withheldRepairs(); n+t.sum.lossyRepairs > 0 {
 			tenants = append(tenants, t.id)
 			lossy += t.sum.lossyRepairs
 			withheld += n
 		}
 	}
-	c.mu.Unlock()
+	c.tenants.mu.Unlock()
 
 	if len(tenants) == 0 {
 		return nil

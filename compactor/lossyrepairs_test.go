@@ -24,7 +24,7 @@ import (
 func runOnce(t *testing.T, bkt bucket.Bucket, ahead time.Duration, shardSeries int) *fixture {
 	t.Helper()
 	w := newFixture(t, bkt)
-	w.merge, w.repair = w.mergeBlocks, w.repairBlock
+	w.runner.merge, w.repairer.repair = w.runner.mergeBlocks, w.repairer.repairBlock
 	w.cfg.Interval, w.cfg.CorruptBlockRetention, w.cfg.ShardSeries = 0, repair.DefaultKeep, shardSeries
 	w.opts.RewriteDelay = 0
 	w.clockSkew.Store(int64(ahead))
@@ -80,7 +80,7 @@ func TestFaultyReadsRemoveNoBlock(t *testing.T) {
 		require.Empty(t, m.Lost)
 		_, err := w.owner.Refresh(t.Context(), "acme")
 		require.NoError(t, err)
-		w.scan(t.Context(), w.tenant("acme"))
+		w.scanner.scan(t.Context(), w.tenants.track("acme"))
 		require.NoError(t, w.CheckRepairs())
 	}
 }
@@ -95,7 +95,7 @@ func TestLimitOnLossyRepairsSurvivesRestart(t *testing.T) {
 		require.Len(t, readReports(t, bkt, "acme"), 3)
 		require.ErrorContains(t, w.CheckRepairs(), "3 block repairs lost samples")
 	}
-	require.ErrorIs(t, w.allowLoss(t.Context(), "other", ulid.Make(), 0), repair.ErrNeedsOperator)
+	require.ErrorIs(t, w.repairer.allowLoss(t.Context(), "other", ulid.Make(), 0), repair.ErrNeedsOperator)
 
 	m := w.manifest("acme")
 	require.NoError(t, repair.Accept(t.Context(), w.owner, m, repair.Unreviewed(m)[0]))
@@ -152,7 +152,7 @@ func TestRestoreSurvivesRebuild(t *testing.T) {
 		corrupt := m.Blocks[0]
 		require.Equal(t, shardSeries > 0, corrupt.Shard != "")
 		flipStored(t, bkt, corrupt)
-		require.NoError(t, w.repairBlock(t.Context(), m, corrupt, errors.New("test")))
+		require.NoError(t, w.repairer.repairBlock(t.Context(), m, corrupt, errors.New("test")))
 		require.NotEqual(t, all, samplesOf(t, bkt, w.manifest("acme")))
 		flipStored(t, bkt, corrupt)
 		require.NoError(t, w.restoreQuarantined(corrupt.ULID))

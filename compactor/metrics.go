@@ -35,7 +35,7 @@ type metrics struct {
 	lendingFailedAt        prometheus.Gauge
 }
 
-func newMetrics(reg prometheus.Registerer, c *Compactor) *metrics {
+func newMetrics(reg prometheus.Registerer) *metrics {
 	f := promauto.With(reg)
 	counter := func(name, help string) prometheus.Counter {
 		return f.NewCounter(prometheus.CounterOpts{Name: name, Help: help})
@@ -88,7 +88,6 @@ func newMetrics(reg prometheus.Registerer, c *Compactor) *metrics {
 				"bucket's disk was nearly full."),
 	}
 
-	c.registerGauges(reg)
 	// Initialize all series, so that the first failure shows as an increase.
 	for _, kind := range append(plan.Kinds(), kindRepair) {
 		m.jobSeconds.WithLabelValues(string(kind))
@@ -130,10 +129,10 @@ func (c *Compactor) registerGauges(reg prometheus.Registerer) {
 	// sum registers a gauge that sums a value over the tenants of this process.
 	sum := func(name, help string, labels prometheus.Labels, value func(t *tenantState) int) {
 		gaugefunc.Register(reg, prometheus.GaugeOpts{Name: name, Help: help, ConstLabels: labels}, func() float64 {
-			c.mu.Lock()
-			defer c.mu.Unlock()
+			c.tenants.mu.Lock()
+			defer c.tenants.mu.Unlock()
 			total := 0
-			for _, t := range c.tenants {
+			for _, t := range c.tenants.byID {
 				total += value(t)
 			}
 			return float64(total)
@@ -191,9 +190,9 @@ func (c *Compactor) registerGauges(reg prometheus.Registerer) {
 // lag returns how far compaction is behind schedule for the tenant that is furthest behind.
 func (c *Compactor) lag() (longest time.Duration) {
 	now := c.now()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, t := range c.tenants {
+	c.tenants.mu.Lock()
+	defer c.tenants.mu.Unlock()
+	for _, t := range c.tenants.byID {
 		longest = max(longest, t.lag(now))
 	}
 	return longest
@@ -201,7 +200,7 @@ func (c *Compactor) lag() (longest time.Duration) {
 
 // lag returns how far compaction is behind for the tenant. This is the longer of two durations: how
 // long a block has been waiting for compaction, and how long the scans of the tenant's blocks have
-// been failing. The caller must hold Compactor.mu.
+// been failing. The caller must hold tenantTable.mu.
 func (t *tenantState) lag(now time.Time) (lag time.Duration) {
 	if t.sum.oldest != 0 {
 		lag = max(0, now.Sub(time.UnixMilli(t.sum.oldest)))
@@ -212,7 +211,7 @@ func (t *tenantState) lag(now time.Time) (lag time.Duration) {
 	return lag
 }
 
-// stuck reports whether the tenant's compaction keeps failing. The caller must hold Compactor.mu.
+// stuck reports whether the tenant's compaction keeps failing. The caller must hold tenantTable.mu.
 func (t *tenantState) stuck() bool {
 	for i := range t.jobs {
 		job, f := &t.jobs[i], t.failures[failureKey{job: t.jobs[i].ID}]

@@ -82,7 +82,7 @@ func TestFormatChangesDoNotFillTheBucket(t *testing.T) {
 	w.opts.BucketDir, w.opts.BucketMinFreeBytes = t.TempDir(), 1
 	unpack := func(bytes int64) error {
 		job := &plan.Job{Format: manifest.FormatPlain, Inputs: []manifest.Block{{UnpackedBytes: bytes}}}
-		return w.requireBucketSpace(job)
+		return w.runner.requireBucketSpace(job)
 	}
 	require.NoError(t, unpack(1))
 	require.ErrorContains(t, unpack(1<<60), "not enough disk space")

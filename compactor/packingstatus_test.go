@@ -28,7 +28,7 @@ type backlogFixture struct {
 func newBacklogFixture(t *testing.T, days int) *backlogFixture {
 	w := &backlogFixture{fixture: newFixture(t, bucket.NewInMemory())}
 	w.limits.packAfter.Store(int64(24 * time.Hour))
-	w.merge = func(ctx context.Context, id string, job merge.Job, p *merge.Progress) (*merge.Result, error) {
+	w.runner.merge = func(ctx context.Context, id string, job merge.Job, p *merge.Progress) (*merge.Result, error) {
 		res, err := w.merger.Merge(ctx, id, job, p)
 		if err == nil && job.Format == manifest.FormatPacked {
 			res.Block.Packed = true

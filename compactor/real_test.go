@@ -27,7 +27,7 @@ import (
 // newRealFixture returns a fixture that runs real merges and repairs on real blocks.
 func newRealFixture(t *testing.T, bkt bucket.Bucket) *fixture {
 	w := newFixture(t, bkt)
-	w.merge, w.repair = w.mergeBlocks, w.repairBlock
+	w.runner.merge, w.repairer.repair = w.runner.mergeBlocks, w.repairer.repairBlock
 	return w
 }
 
@@ -171,7 +171,7 @@ func TestRepairDoesNotBlockOtherTenants(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		w := newRealFixture(t, bucket.NewInMemory())
 		w.cfg.Concurrency = 2
-		w.repair = blockingRepair
+		w.repairer.repair = blockingRepair
 		listing := &missingBlock{}
 		w.opts.Problems = listing
 		w.ship("acme", 3, 5, midnight())

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
@@ -19,6 +20,20 @@ import (
 // delays the deletion.
 const expirySteps = 12
 
+// expirer enforces retention for the scanner. It drops whole blocks, and maintains the grace periods of
+// retention by selector, whose rewrites are jobs.
+type expirer struct {
+	*env
+
+	tenants *tenantTable
+
+	mu sync.Mutex
+	// freedBytes is the total size of the blocks that were dropped early because the disk was
+	// nearly full. Their objects may still exist until freedUntil.
+	freedBytes int64
+	freedUntil time.Time
+}
+
 // expire enforces the tenant's retention period in two steps. First it marks a block as expired if all
 // of its samples are too old. After a grace period, it removes the block from the tenant's manifest. It
 // returns the latest known manifest, even on error.
@@ -26,17 +41,17 @@ const expirySteps = 12
 // If the bucket is on a nearly full local disk, blocks marked by an earlier call may be removed
 // before the grace period ends. This does not apply to a tenant with retention rules, because one
 // mistyped keep can expire all of its old blocks.
-func (c *Compactor) expire(ctx context.Context, t *tenantState, before *manifest.Manifest) (*manifest.Manifest, error) {
-	retained, grace := int64(math.MinInt64), c.limits.RetentionGracePeriod(t.id)
-	if retention := c.limits.RetentionPeriod(t.id); retention > 0 {
-		retained = c.now().Add(-retention).UnixMilli()
+func (e *expirer) expire(ctx context.Context, t *tenantState, before *manifest.Manifest) (*manifest.Manifest, error) {
+	retained, grace := int64(math.MinInt64), e.limits.RetentionGracePeriod(t.id)
+	if retention := e.limits.RetentionPeriod(t.id); retention > 0 {
+		retained = e.now().Add(-retention).UnixMilli()
 	}
-	mayDropEarly := c.opts.BucketDir != "" && c.limits.RetentionRules(t.id) == nil
-	m, err := c.markExpired(ctx, t, before, retained, grace)
+	mayDropEarly := e.opts.BucketDir != "" && e.limits.RetentionRules(t.id) == nil
+	m, err := e.markExpired(ctx, t, before, retained, grace)
 	if err != nil {
 		return m, err
 	}
-	c.reportSuddenExpiries(t, m)
+	e.reportSuddenExpiries(t, m)
 
 	var expired, early []*manifest.Block
 	limit := max(1, grace.Milliseconds())
@@ -52,52 +67,52 @@ func (c *Compactor) expire(ctx context.Context, t *tenantState, before *manifest
 		}
 	}
 
-	m, err = c.drop(ctx, m, expired, limit)
+	m, err = e.drop(ctx, m, expired, limit)
 	if err != nil || len(early) == 0 || !mayDropEarly {
 		return m, err
 	}
 
-	free, _, err := fsutil.Space(c.opts.BucketDir)
+	free, _, err := fsutil.Space(e.opts.BucketDir)
 	if err != nil {
 		return m, err
 	}
-	if early = c.makeRoom(m, early, c.opts.BucketMinFreeBytes-free); len(early) == 0 {
+	if early = e.makeRoom(m, early, e.opts.BucketMinFreeBytes-free); len(early) == 0 {
 		return m, nil
 	}
 
-	c.log.Warn("bucket disk is nearly full, dropping expired blocks before the end of limits.retention_grace_period",
-		"tenant", m.Tenant, "blocks", len(early), "free_bytes", free, "needed_bytes", c.opts.BucketMinFreeBytes)
-	c.metrics.expiredEarly.Add(float64(len(early)))
-	return c.drop(ctx, m, early, 1)
+	e.log.Warn("bucket disk is nearly full, dropping expired blocks before the end of limits.retention_grace_period",
+		"tenant", m.Tenant, "blocks", len(early), "free_bytes", free, "needed_bytes", e.opts.BucketMinFreeBytes)
+	e.metrics.expiredEarly.Add(float64(len(early)))
+	return e.drop(ctx, m, early, 1)
 }
 
 // markExpired marks blocks that are past the retention period in the tenant's manifest. The blocks are
 // removed later, after a grace period, so each mark records how long its block has been expired.
 // markExpired clears the mark of a block that is no longer expired, for example after a clock
 // correction. It maintains the marks of retention by selector in the same way.
-func (c *Compactor) markExpired(
+func (e *expirer) markExpired(
 	ctx context.Context, t *tenantState, m *manifest.Manifest, retained int64, grace time.Duration,
 ) (*manifest.Manifest, error) {
-	now := c.now()
+	now := e.now()
 	// Count at most one scan interval, so that a clock jump cannot end the grace period.
 	if !t.expiryCheckedAt.IsZero() {
-		t.expiryElapsed += max(0, min(now.Sub(t.expiryCheckedAt), cmp.Or(c.cfg.Interval, 24*time.Hour)))
+		t.expiryElapsed += max(0, min(now.Sub(t.expiryCheckedAt), cmp.Or(e.cfg.Interval, 24*time.Hour)))
 	}
 	t.expiryCheckedAt = now
 
 	notes, due := expiry(m, retained, t.expiryElapsed, grace)
-	seriesNotes, seriesDue := seriesExpiry(m, c.limits.RetentionRules(t.id), now, t.expiryElapsed, grace)
+	seriesNotes, seriesDue := seriesExpiry(m, e.limits.RetentionRules(t.id), now, t.expiryElapsed, grace)
 	notes, due = append(notes, seriesNotes...), due || seriesDue
 	if len(notes) > 0 && !due {
 		return m, nil
 	}
-	if err := c.manifests.Annotate(ctx, m.Tenant, notes...); err != nil {
+	if err := e.manifests.Annotate(ctx, m.Tenant, notes...); err != nil {
 		return m, fmt.Errorf(
 			"failed to mark blocks as past the retention period in the tenant's manifest (block list): %w", err)
 	}
 	t.expiryElapsed = 0
-	c.logSeriesExpiry(t.id, notes, grace)
-	return c.known(m), nil
+	e.logSeriesExpiry(t.id, notes, grace)
+	return e.known(m), nil
 }
 
 // expiry computes new values for Block.ExpiredFor, which records how long a block has been past
@@ -136,14 +151,14 @@ func expiry(
 // candidates, in the "early" argument, are past retention but still in their grace period. makeRoom
 // takes the longest-expired blocks first, until it has covered the number of bytes in the "missing"
 // argument.
-func (c *Compactor) makeRoom(m *manifest.Manifest, early []*manifest.Block, missing int64) []*manifest.Block {
-	now := c.now()
-	c.mu.Lock()
-	defer c.mu.Unlock()
+func (e *expirer) makeRoom(m *manifest.Manifest, early []*manifest.Block, missing int64) []*manifest.Block {
+	now := e.now()
+	e.mu.Lock()
+	defer e.mu.Unlock()
 	// Blocks of any tenant that were already removed to make room count as free space, although
 	// their objects are deleted only later.
-	if now.After(c.freedUntil) {
-		c.freedBytes = 0
+	if now.After(e.freedUntil) {
+		e.freedBytes = 0
 	}
 
 	slices.SortFunc(early, func(a, b *manifest.Block) int {
@@ -152,16 +167,16 @@ func (c *Compactor) makeRoom(m *manifest.Manifest, early []*manifest.Block, miss
 	// After a restart, the sizes of these blocks are unknown. Assume that each recently dropped
 	// block of this tenant is as large as the first candidate.
 	for i := range m.Removed {
-		if r := &m.Removed[i]; c.freedBytes == 0 && r.Dropped &&
-			now.Sub(time.UnixMilli(r.RemovedAt)) < c.opts.ObjectDeleteDelay {
+		if r := &m.Removed[i]; e.freedBytes == 0 && r.Dropped &&
+			now.Sub(time.UnixMilli(r.RemovedAt)) < e.opts.ObjectDeleteDelay {
 			missing -= early[0].SizeBytes
 		}
 	}
 
 	n := 0
-	for ; n < len(early) && missing > c.freedBytes; n++ {
-		c.freedBytes += early[n].SizeBytes
-		c.freedUntil = now.Add(c.opts.ObjectDeleteDelay)
+	for ; n < len(early) && missing > e.freedBytes; n++ {
+		e.freedBytes += early[n].SizeBytes
+		e.freedUntil = now.Add(e.opts.ObjectDeleteDelay)
 	}
 	return early[:n]
 }
@@ -169,7 +184,7 @@ func (c *Compactor) makeRoom(m *manifest.Manifest, early []*manifest.Block, miss
 // drop removes blocks that are past retention from the tenant's manifest m, and returns the latest
 // known manifest. If any of the blocks has been expired for less than minExpiredFor milliseconds, none
 // is removed.
-func (c *Compactor) drop(
+func (e *expirer) drop(
 	ctx context.Context, m *manifest.Manifest, expired []*manifest.Block, minExpiredFor int64,
 ) (*manifest.Manifest, error) {
 	if len(expired) == 0 {
@@ -180,18 +195,18 @@ func (c *Compactor) drop(
 		change.Drop = append(change.Drop, b.ULID)
 	}
 
-	_, err := c.manifests.Swap(ctx, m.Tenant, change)
+	_, err := e.manifests.Swap(ctx, m.Tenant, change)
 	if errors.Is(err, manifest.ErrConflict) {
-		return c.known(m), nil // A block was merged or removed concurrently. The next scan tries again.
+		return e.known(m), nil // A block was merged or removed concurrently. The next scan tries again.
 	}
 	if err != nil {
 		return m, fmt.Errorf("failed to drop %d expired blocks: %w", len(expired), err)
 	}
 
 	for _, b := range expired {
-		c.log.Info("block expired", "tenant", m.Tenant, "block", b.ULID, "min_time", time.UnixMilli(b.MinTime).UTC(),
-			"max_time", time.UnixMilli(b.MaxTime).UTC(), "retention", c.limits.RetentionPeriod(m.Tenant))
+		e.log.Info("block expired", "tenant", m.Tenant, "block", b.ULID, "min_time", time.UnixMilli(b.MinTime).UTC(),
+			"max_time", time.UnixMilli(b.MaxTime).UTC(), "retention", e.limits.RetentionPeriod(m.Tenant))
 	}
-	c.metrics.expired.Add(float64(len(expired)))
-	return c.known(m), nil
+	e.metrics.expired.Add(float64(len(expired)))
+	return e.known(m), nil
 }

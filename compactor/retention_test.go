@@ -43,13 +43,13 @@ func TestRetentionNeedsNoMerge(t *testing.T) {
 
 // scanOnce scans a tenant. If restart is set, it first discards the tenant's in-memory state.
 func (w *fixture) scanOnce(tenantID string, restart bool) {
-	w.mu.Lock()
+	w.tenants.mu.Lock()
 	if restart {
-		delete(w.tenants, tenantID)
+		delete(w.tenants.byID, tenantID)
 	}
-	state := w.tenant(tenantID)
-	w.mu.Unlock()
-	w.scan(w.t.Context(), state)
+	state := w.tenants.track(tenantID)
+	w.tenants.mu.Unlock()
+	w.scanner.scan(w.t.Context(), state)
 }
 
 // withGrace returns a fixture with one day of old blocks, a retention that keeps them, and the
@@ -103,7 +103,7 @@ func TestConcurrentExpiryMarkDoesNotDropRetainedBlock(t *testing.T) {
 		require.NoError(t, w.Compactor.manifests.Annotate(t.Context(), "acme",
 			manifest.Annotation{ULID: before.Blocks[0].ULID, ExpiredFor: time.Hour.Milliseconds()}))
 
-		after, err := w.expire(t.Context(), w.tenants["acme"], before)
+		after, err := w.scanner.expirer.expire(t.Context(), w.tenants.byID["acme"], before)
 		require.NoError(t, err)
 		require.Len(t, after.Blocks, len(before.Blocks))
 	})
@@ -180,7 +180,7 @@ func TestFullDiskDropsOnlyRequiredBlocks(t *testing.T) {
 			}
 		}
 		sizes := func(missing int64) (sizes []int64) {
-			for _, b := range w.makeRoom(m, blocks(), missing) {
+			for _, b := range w.scanner.expirer.makeRoom(m, blocks(), missing) {
 				sizes = append(sizes, b.SizeBytes)
 			}
 			return sizes

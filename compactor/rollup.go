@@ -11,53 +11,53 @@ import (
 )
 
 // buildRollup runs a rollup job and lists the verified rollup in the manifest.
-func (c *Compactor) buildRollup(ctx context.Context, a *jobRun, job *plan.Job, interval time.Duration) error {
+func (r *runner) buildRollup(ctx context.Context, a *jobRun, job *plan.Job, interval time.Duration) error {
 	tenantID := a.tenant.id
-	id, err := newBlockID(c.now())
+	id, err := newBlockID(r.now())
 	if err != nil {
 		return err
 	}
-	r := manifest.Rollup{
+	built := manifest.Rollup{
 		ULID: id, MinTime: job.MinTime, MaxTime: job.MaxTime, Interval: interval.Milliseconds(), Shard: job.Shard,
 		Packed: job.Format == manifest.FormatPacked,
 	}
 	for i := range job.Inputs {
 		job.Inputs[i].Sources = nil // A rollup does not need them, and they could exceed the size of a request.
 	}
-	result, err := c.execute(ctx, a, task{Tenant: tenantID, Job: merge.Job{Inputs: job.Inputs}, Rollup: &r})
+	result, err := r.execute(ctx, a, task{Tenant: tenantID, Job: merge.Job{Inputs: job.Inputs}, Rollup: &built})
 	if err != nil {
 		return err
 	}
-	r = result.Rollup
-	err = c.updateManifest(ctx, tenantID, func() error { return c.manifests.AddRollup(ctx, tenantID, r) })
+	built = result.Rollup
+	err = r.updateManifest(ctx, tenantID, func() error { return r.manifests.AddRollup(ctx, tenantID, built) })
 	if err != nil {
 		return err
 	}
 
-	c.log.Info("rollup built", "tenant", tenantID, "rollup", id, "min_time", time.UnixMilli(r.MinTime).UTC(),
-		"reason", job.Reason, "inputs", len(r.Blocks), "series", r.Series, "samples", r.Samples, "bytes", r.Bytes(),
-		"shard", r.Shard, "duration", c.now().Sub(a.began))
+	r.log.Info("rollup built", "tenant", tenantID, "rollup", id, "min_time", time.UnixMilli(built.MinTime).UTC(),
+		"reason", job.Reason, "inputs", len(built.Blocks), "series", built.Series, "samples", built.Samples,
+		"bytes", built.Bytes(), "shard", built.Shard, "duration", r.now().Sub(a.began))
 	return nil
 }
 
 // dropDisabledRollups removes all rollups of a tenant that has disabled them. It returns the latest known
 // manifest, even on error.
-func (c *Compactor) dropDisabledRollups(ctx context.Context, m *manifest.Manifest) (*manifest.Manifest, error) {
-	if len(m.Rollups) == 0 || m.Deleting() || c.limits.RollupInterval(m.Tenant) != 0 {
+func (s *scanner) dropDisabledRollups(ctx context.Context, m *manifest.Manifest) (*manifest.Manifest, error) {
+	if len(m.Rollups) == 0 || m.Deleting() || s.limits.RollupInterval(m.Tenant) != 0 {
 		return m, nil
 	}
 	for i := range m.Rollups {
-		if err := c.manifests.DropRollup(ctx, m.Tenant, m.Rollups[i].ULID); err != nil {
-			return c.known(m), err
+		if err := s.manifests.DropRollup(ctx, m.Tenant, m.Rollups[i].ULID); err != nil {
+			return s.known(m), err
 		}
 	}
-	c.log.Info("rollups dropped because limits.rollup_interval is 0", "tenant", m.Tenant, "rollups", len(m.Rollups))
-	return c.known(m), nil
+	s.log.Info("rollups dropped because limits.rollup_interval is 0", "tenant", m.Tenant, "rollups", len(m.Rollups))
+	return s.known(m), nil
 }
 
 // stopObsoleteRollups cancels the running rollup jobs whose inputs another job is ready to replace. The
 // replacement would drop the rollup, and may be waiting for the same worker. The caller must hold
-// Compactor.mu.
+// tenantTable.mu.
 func (t *tenantState) stopObsoleteRollups(now time.Time) {
 	for _, a := range t.running {
 		replaces := func(j plan.Job) bool {
@@ -71,7 +71,7 @@ func (t *tenantState) stopObsoleteRollups(now time.Time) {
 }
 
 // failingRollups returns the number of weeks whose last rollup job failed. The caller must hold
-// Compactor.mu.
+// tenantTable.mu.
 func (t *tenantState) failingRollups() (n int) {
 	failed := func(id string) bool {
 		f := t.failures[failureKey{job: id}]

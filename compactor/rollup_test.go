@@ -32,9 +32,9 @@ func (w *fixture) rollupJobs(o outcome) int {
 }
 
 func (w *fixture) failingRollups() int {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.tenant("acme").failingRollups()
+	w.tenants.mu.Lock()
+	defer w.tenants.mu.Unlock()
+	return w.tenants.track("acme").failingRollups()
 }
 
 func TestRollupLifecycle(t *testing.T) {

@@ -9,6 +9,7 @@ import (
 	"math"
 	"math/rand/v2"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/oklog/ulid/v2"
@@ -43,108 +44,97 @@ const (
 	listEvery = 10 * time.Minute
 )
 
-// tenantState holds the compactor's in-memory state for one tenant.
-type tenantState struct {
-	id string
+// scanner reads the manifest of each tenant that this process owns, and stores the tenant's planned jobs
+// in the tenantTable. It also makes the changes that need no job, such as dropping expired blocks.
+type scanner struct {
+	*env
 
-	// scanLock is held while the tenant is scanned. It is a channel so that a waiter can give up
-	// when its context is done.
-	scanLock chan struct{}
+	tenants  *tenantTable
+	repairer *repairer
+	expirer  *expirer
+	plan     func(*manifest.Manifest, time.Time, plan.Limits) *plan.Plan // Tests replace it.
 
-	// expiryElapsed is the time counted toward the grace period since the expiry marks were last
-	// written. expiryCheckedAt is the time of the last retention check. Both are guarded by
-	// scanLock.
-	expiryElapsed   time.Duration
-	expiryCheckedAt time.Time
+	wakeup chan struct{}
+	listAt time.Time // time of the next tenant listing; used only by scanLoop
 
-	// The rest is guarded by Compactor.mu.
-
-	nextScan, lastScan time.Time
-	failedAt           time.Time // when scans began to fail; zero if the last scan succeeded
-	scanErr            string
-	sum                summary
-	// suddenExpiries is the result of findSuddenExpiries. Only a scan replaces it.
-	suddenExpiries map[ulid.ULID]int64
-
-	jobs     []plan.Job // jobs planned by the last scan
-	running  map[string]*jobRun
-	failures failures
-	served   uint64 // value of Compactor.jobsBegun when the tenant last got a worker
-	lastRun  time.Time
-	jobErr   string // error of the last failed job; cleared when a job succeeds
-
-	// runRequested is true from an operator's run request until the next scan starts. dontWait is then
-	// true until no jobs remain. With a single flag, a scan that started earlier could end the request.
-	runRequested, dontWait bool
+	mu      sync.Mutex
+	changed map[string]struct{} // the tenants whose manifest this process has changed since the last round
 }
 
-// tenant returns the compactor's record of a tenant's running jobs and failures. It creates the
-// record on first use. The caller must hold c.mu.
-func (c *Compactor) tenant(id string) *tenantState {
-	t := c.tenants[id]
-	if t == nil {
-		t = &tenantState{
-			id: id, scanLock: make(chan struct{}, 1), running: map[string]*jobRun{}, failures: failures{},
-		}
-		c.tenants[id] = t
+func newScanner(e *env, tenants *tenantTable, r *repairer) *scanner {
+	return &scanner{
+		env: e, tenants: tenants, repairer: r, expirer: &expirer{env: e, tenants: tenants}, plan: plan.Make,
+		wakeup: make(chan struct{}, 1), changed: map[string]struct{}{},
 	}
-	return t
+}
+
+// noteChange schedules a check of the tenant's blocks for new compaction work. It is called
+// whenever this process updates the tenant's manifest, and it does not block.
+func (s *scanner) noteChange(tenantID string, _ uint64) {
+	s.mu.Lock()
+	s.changed[tenantID] = struct{}{}
+	s.mu.Unlock()
+	select {
+	case s.wakeup <- struct{}{}:
+	default:
+	}
 }
 
 // scanLoop periodically scans each tenant's blocks in the bucket, until ctx is done.
-func (c *Compactor) scanLoop(ctx context.Context) error {
-	pause := jitter(min(c.scanInterval(), firstScan))
+func (s *scanner) scanLoop(ctx context.Context) error {
+	pause := jitter(min(s.scanInterval(), firstScan))
 	for {
-		if err := service.WaitOrWake(ctx, pause, c.scanWakeup); err != nil {
+		if err := service.WaitOrWake(ctx, pause, s.wakeup); err != nil {
 			return err
 		}
-		c.scanDue(ctx)
+		s.scanDue(ctx)
 		if err := service.Wait(ctx, roundPause); err != nil {
 			return err
 		}
-		pause = c.nextScan()
+		pause = s.nextScan()
 	}
 }
 
-func (c *Compactor) scanInterval() time.Duration { return cmp.Or(c.cfg.Interval, defaultInterval) }
+func (s *scanner) scanInterval() time.Duration { return cmp.Or(s.cfg.Interval, defaultInterval) }
 
 // jitter returns a random duration between 80% and 120% of d.
 func jitter(d time.Duration) time.Duration {
 	return d*4/5 + time.Duration(rand.Int64N(int64(d)*2/5+1))
 }
 
-func (c *Compactor) scanDue(ctx context.Context) {
-	now := c.now()
-	if !now.Before(c.listAt) {
+func (s *scanner) scanDue(ctx context.Context) {
+	now := s.now()
+	if !now.Before(s.listAt) {
 		pause := listEvery
-		if err := c.listTenants(ctx); err != nil {
-			pause = jitter(min(c.scanInterval(), time.Minute))
+		if err := s.listTenants(ctx); err != nil {
+			pause = jitter(min(s.scanInterval(), time.Minute))
 			if ctx.Err() == nil {
-				c.log.Warn("failed to list tenants in the bucket, retrying", "err", err)
+				s.log.Warn("failed to list tenants in the bucket, retrying", "err", err)
 			}
 		}
-		c.listAt = now.Add(pause)
+		s.listAt = now.Add(pause)
 	}
 
-	scan := c.scan
-	if c.cfg.Interval == 0 {
-		scan = c.observe
+	scan := s.scan
+	if s.cfg.Interval == 0 {
+		scan = s.observe
 	}
 	var g errgroup.Group
 	g.SetLimit(scansAtOnce)
-	for _, t := range c.due(now) {
+	for _, t := range s.due(now) {
 		g.Go(func() error { scan(ctx, t); return nil })
 	}
 	_ = g.Wait() // Failures are recorded in each tenant's state.
 }
 
-func (c *Compactor) listTenants(ctx context.Context) error {
-	tenants, err := c.manifests.Tenants(ctx)
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, id := range tenants {
-		if c.tenants[id] == nil {
-			c.changed[id] = struct{}{}
+// listTenants starts to track the tenants in the bucket that this process owns.
+func (s *scanner) listTenants(ctx context.Context) error {
+	ids, err := s.manifests.Tenants(ctx)
+	s.tenants.mu.Lock()
+	defer s.tenants.mu.Unlock()
+	for _, id := range ids {
+		if _, here := s.cluster.Owner(id); here {
+			s.tenants.track(id) // A new entry is due at once.
 		}
 	}
 	return err
@@ -152,20 +142,24 @@ func (c *Compactor) listTenants(ctx context.Context) error {
 
 // due returns the tenants whose blocks must now be checked for compaction work. It also updates the
 // set of tenants that this compactor is responsible for.
-func (c *Compactor) due(now time.Time) (due []*tenantState) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for id := range c.changed {
-		if _, here := c.cluster.Owner(id); here {
-			c.tenant(id).nextScan = now
+func (s *scanner) due(now time.Time) (due []*tenantState) {
+	s.mu.Lock()
+	changed := s.changed
+	s.changed = map[string]struct{}{}
+	s.mu.Unlock()
+
+	s.tenants.mu.Lock()
+	defer s.tenants.mu.Unlock()
+	for id := range changed {
+		if _, here := s.cluster.Owner(id); here {
+			s.tenants.track(id).nextScan = now
 		}
 	}
-	clear(c.changed)
-	for id, t := range c.tenants {
+	for id, t := range s.tenants.byID {
 		// Stop tracking an idle tenant that another process now compacts. Jobs that are still
 		// running for such a tenant end without changing the manifest.
-		if _, here := c.cluster.Owner(id); !here && len(t.running) == 0 {
-			delete(c.tenants, id)
+		if _, here := s.cluster.Owner(id); !here && len(t.running) == 0 {
+			delete(s.tenants.byID, id)
 		} else if !now.Before(t.nextScan) {
 			due = append(due, t)
 		}
@@ -173,21 +167,21 @@ func (c *Compactor) due(now time.Time) (due []*tenantState) {
 	return due
 }
 
-func (c *Compactor) nextScan() time.Duration {
-	next := c.listAt
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, t := range c.tenants {
+func (s *scanner) nextScan() time.Duration {
+	next := s.listAt
+	s.tenants.mu.Lock()
+	defer s.tenants.mu.Unlock()
+	for _, t := range s.tenants.byID {
 		if t.nextScan.Before(next) {
 			next = t.nextScan
 		}
 	}
-	return max(0, next.Sub(c.now()))
+	return max(0, next.Sub(s.now()))
 }
 
 // scan checks a tenant's blocks and plans its compaction jobs. It also performs quick maintenance
 // directly, such as enforcing retention. Only one scan per tenant runs at a time.
-func (c *Compactor) scan(ctx context.Context, t *tenantState) {
+func (s *scanner) scan(ctx context.Context, t *tenantState) {
 	select {
 	case t.scanLock <- struct{}{}:
 	case <-ctx.Done():
@@ -195,19 +189,19 @@ func (c *Compactor) scan(ctx context.Context, t *tenantState) {
 	}
 	defer func() { <-t.scanLock }()
 
-	c.mu.Lock()
+	s.tenants.mu.Lock()
 	if t.runRequested {
 		t.runRequested, t.dontWait = false, true
 	}
-	c.mu.Unlock()
+	s.tenants.mu.Unlock()
 
-	if m, p, err := c.planTenant(ctx, t); ctx.Err() == nil {
-		c.recordScan(t, m, p, err)
+	if m, p, err := s.planTenant(ctx, t); ctx.Err() == nil {
+		s.recordScan(t, m, p, err)
 	}
 }
 
 // observe is like scan, but only updates the tenant's statistics. It lets a disabled compactor report the real lag.
-func (c *Compactor) observe(ctx context.Context, t *tenantState) {
+func (s *scanner) observe(ctx context.Context, t *tenantState) {
 	select {
 	case t.scanLock <- struct{}{}:
 	case <-ctx.Done():
@@ -215,37 +209,37 @@ func (c *Compactor) observe(ctx context.Context, t *tenantState) {
 	}
 	defer func() { <-t.scanLock }()
 
-	s, err := c.summarizeTenant(ctx, t)
+	sum, err := s.summarizeTenant(ctx, t)
 	if ctx.Err() != nil {
 		return
 	}
-	now := c.now()
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	now := s.now()
+	s.tenants.mu.Lock()
+	defer s.tenants.mu.Unlock()
 	if err == nil {
-		t.sum = s
+		t.sum = sum
 	}
-	c.endScan(t, now, err)
+	s.endScan(t, now, err)
 }
 
-func (c *Compactor) summarizeTenant(ctx context.Context, t *tenantState) (_ summary, err error) {
-	defer c.recoverPanic("scan panicked", t.id, &err)
-	limits := c.planLimits(t)
-	m, err := c.latest(ctx, t.id)
+func (s *scanner) summarizeTenant(ctx context.Context, t *tenantState) (_ summary, err error) {
+	defer s.recoverPanic("scan panicked", t.id, &err)
+	limits := s.planLimits(t)
+	m, err := s.latest(ctx, t.id)
 	if err != nil {
 		return summary{}, err
 	}
-	return summarize(m, c.plan(m, c.now(), limits)), nil
+	return summarize(m, s.plan(m, s.now(), limits)), nil
 }
 
 // latest returns the tenant's current manifest. With an error, it returns the last known manifest, or nil.
-func (c *Compactor) latest(ctx context.Context, tenantID string) (*manifest.Manifest, error) {
-	m, err := c.manifests.Poll(ctx, tenantID)
+func (s *scanner) latest(ctx context.Context, tenantID string) (*manifest.Manifest, error) {
+	m, err := s.manifests.Poll(ctx, tenantID)
 	if err == nil && m == nil {
-		m, err = c.manifests.Current(ctx, tenantID)
+		m, err = s.manifests.Current(ctx, tenantID)
 	}
 	if err != nil && errkind.Of(err) != errkind.Corrupt {
-		m = c.manifests.Known(tenantID) // A stale manifest suffices for planning, because a swap detects conflicts.
+		m = s.manifests.Known(tenantID) // A stale manifest suffices for planning, because a swap detects conflicts.
 	}
 	return m, err
 }
@@ -254,28 +248,28 @@ func (c *Compactor) latest(ctx context.Context, tenantID string) (*manifest.Mani
 // returns the tenant's latest manifest and the plan. The manifest is nil if none is known, and the plan
 // is nil if there is nothing to plan. If a step fails, the remaining steps still run, and all errors
 // are returned joined.
-func (c *Compactor) planTenant(ctx context.Context, t *tenantState) (_ *manifest.Manifest, _ *plan.Plan, err error) {
-	defer c.recoverPanic("scan panicked", t.id, &err)
-	limits := c.planLimits(t)
-	m, failed := c.latest(ctx, t.id)
-	if _, here := c.cluster.Owner(t.id); !here || m == nil {
+func (s *scanner) planTenant(ctx context.Context, t *tenantState) (_ *manifest.Manifest, _ *plan.Plan, err error) {
+	defer s.recoverPanic("scan panicked", t.id, &err)
+	limits := s.planLimits(t)
+	m, failed := s.latest(ctx, t.id)
+	if _, here := s.cluster.Owner(t.id); !here || m == nil {
 		return m, nil, failed
 	}
 
 	var expireErr, forgetErr error
-	if c.opts.ClockCheck.Trusts(c.now()) && !m.Deleting() {
-		m, expireErr = c.expire(ctx, t, m)
-		m, forgetErr = c.forgetDeletions(ctx, m)
+	if s.opts.ClockCheck.Trusts(s.now()) && !m.Deleting() {
+		m, expireErr = s.expirer.expire(ctx, t, m)
+		m, forgetErr = s.forgetDeletions(ctx, m)
 	}
 
-	m, rollupErr := c.dropDisabledRollups(ctx, m)
-	m, archiveErr := c.archiveSources(ctx, m)
+	m, rollupErr := s.dropDisabledRollups(ctx, m)
+	m, archiveErr := s.archiveSources(ctx, m)
 
-	p := c.plan(m, c.now(), limits)
+	p := s.plan(m, s.now(), limits)
 	var restoreErr error
 	if !m.Deleting() {
 		var jobs []plan.Job
-		jobs, restoreErr = c.restoreJobs(ctx, t, m, limits.Excluded)
+		jobs, restoreErr = s.repairer.restoreJobs(ctx, t, m, limits.Excluded)
 		p.Jobs = append(jobs, p.Jobs...) // Repairs come first because queries fail without them.
 	}
 	return m, p, errors.Join(failed, expireErr, forgetErr, rollupErr, archiveErr, restoreErr)
@@ -284,8 +278,8 @@ func (c *Compactor) planTenant(ctx context.Context, t *tenantState) (_ *manifest
 // forgetDeletions removes finished series deletion requests from the tenant's manifest, which lists
 // its blocks and deletion requests. A request is removed once it has been applied to all blocks and
 // is older than manifest.RememberDeletions.
-func (c *Compactor) forgetDeletions(ctx context.Context, m *manifest.Manifest) (*manifest.Manifest, error) {
-	oldest, pending := c.now().Add(-manifest.RememberDeletions).UnixMilli(), map[uint64]struct{}{}
+func (s *scanner) forgetDeletions(ctx context.Context, m *manifest.Manifest) (*manifest.Manifest, error) {
+	oldest, pending := s.now().Add(-manifest.RememberDeletions).UnixMilli(), map[uint64]struct{}{}
 	for _, d := range m.PendingDeletions() {
 		pending[d.ID] = struct{}{}
 	}
@@ -299,61 +293,52 @@ func (c *Compactor) forgetDeletions(ctx context.Context, m *manifest.Manifest) (
 	if len(done) == 0 || repair.NeedsDeletions(m) {
 		return m, nil
 	}
-	if err := c.manifests.ForgetDeletions(ctx, m.Tenant, done...); err != nil && !errors.Is(err, manifest.ErrConflict) {
+	if err := s.manifests.ForgetDeletions(ctx, m.Tenant, done...); err != nil && !errors.Is(err, manifest.ErrConflict) {
 		return m, err
 	}
-	return c.known(m), nil
-}
-
-// known returns the latest cached version of m, a tenant's list of blocks. It returns m itself if
-// no version is cached.
-func (c *Compactor) known(m *manifest.Manifest) *manifest.Manifest {
-	if known := c.manifests.Known(m.Tenant); known != nil {
-		return known
-	}
-	return m
+	return s.known(m), nil
 }
 
 // planLimits returns the inputs of the compaction planner: the tenant's settings, and the time up to
 // which ingesters have uploaded their samples. It must be called before the tenant's manifest is read.
 // Otherwise the planner could assume that a time range is fully uploaded while some of its blocks are
 // missing from the list.
-func (c *Compactor) planLimits(t *tenantState) plan.Limits {
+func (s *scanner) planLimits(t *tenantState) plan.Limits {
 	l := plan.Limits{
-		ShippedUpTo:          c.cluster.ShippedUpTo(),
-		OutOfOrderTimeWindow: c.limits.OutOfOrderTimeWindow(t.id),
-		Retention:            c.limits.RetentionPeriod(t.id),
-		RetentionGracePeriod: c.limits.RetentionGracePeriod(t.id),
-		Replicas:             c.cluster.Replicas(),
-		MaxIndexBytes:        c.cfg.MaxIndexBytes,
-		RewriteDelay:         c.opts.RewriteDelay,
-		RollupInterval:       c.limits.RollupInterval(t.id),
+		ShippedUpTo:          s.cluster.ShippedUpTo(),
+		OutOfOrderTimeWindow: s.limits.OutOfOrderTimeWindow(t.id),
+		Retention:            s.limits.RetentionPeriod(t.id),
+		RetentionGracePeriod: s.limits.RetentionGracePeriod(t.id),
+		Replicas:             s.cluster.Replicas(),
+		MaxIndexBytes:        s.cfg.MaxIndexBytes,
+		RewriteDelay:         s.opts.RewriteDelay,
+		RollupInterval:       s.limits.RollupInterval(t.id),
 		Failed:               map[string]string{},
 		Excluded:             map[ulid.ULID]string{},
 	}
-	l.ShardSeries = c.cfg.ShardSeries
-	l.PackAfter, l.Unpack = c.limits.PackBlocksAfter(t.id), c.limits.UnpackBlocks(t.id)
-	if c.opts.Ordinals != nil {
-		l.Ordinals = c.opts.Ordinals()
+	l.ShardSeries = s.cfg.ShardSeries
+	l.PackAfter, l.Unpack = s.limits.PackBlocksAfter(t.id), s.limits.UnpackBlocks(t.id)
+	if s.opts.Ordinals != nil {
+		l.Ordinals = s.opts.Ordinals()
 	}
-	if c.opts.Problems != nil {
-		l.Foreign = c.opts.Problems.ForeignDeletions(t.id)
+	if s.opts.Problems != nil {
+		l.Foreign = s.opts.Problems.ForeignDeletions(t.id)
 	}
 
-	now := c.now()
-	if rules := c.limits.RetentionRules(t.id); rules != nil && c.opts.ClockCheck.Trusts(now) {
+	now := s.now()
+	if rules := s.limits.RetentionRules(t.id); rules != nil && s.opts.ClockCheck.Trusts(now) {
 		l.RetentionRules = rules
 	}
-	if l.PackAfter > 0 && !c.opts.ClockCheck.Trusts(now) {
+	if l.PackAfter > 0 && !s.opts.ClockCheck.Trusts(now) {
 		l.PackAfter = 0
 	}
-	if l.RewriteDelay > 0 && !c.opts.ClockCheck.Trusts(now) {
+	if l.RewriteDelay > 0 && !s.opts.ClockCheck.Trusts(now) {
 		// Postpone rewrites during clock skew. A deletion can be canceled until it is applied.
 		l.RewriteDelay = math.MaxInt64
 	}
 
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	s.tenants.mu.Lock()
+	defer s.tenants.mu.Unlock()
 	l.DontWait = t.dontWait
 	for key, f := range t.failures {
 		switch {
@@ -369,20 +354,20 @@ func (c *Compactor) planLimits(t *tenantState) plan.Limits {
 
 // recordScan stores the outcome of checking a tenant for compaction work: the planned jobs or the
 // error. It then wakes the workers that run the jobs.
-func (c *Compactor) recordScan(t *tenantState, m *manifest.Manifest, p *plan.Plan, err error) {
-	now := c.now()
-	var s summary
+func (s *scanner) recordScan(t *tenantState, m *manifest.Manifest, p *plan.Plan, err error) {
+	now := s.now()
+	var sum summary
 	if m != nil {
-		s = summarize(m, p)
+		sum = summarize(m, p)
 	}
-	c.metrics.scans.Inc()
+	s.metrics.scans.Inc()
 
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	s.tenants.mu.Lock()
+	defer s.tenants.mu.Unlock()
 	if m != nil {
-		t.sum, t.jobs = s, nil
+		t.sum, t.jobs = sum, nil
 		t.forgetWithheldRepairs(m)
-		if s.Deleting {
+		if sum.Deleting {
 			t.stopJobs()
 		}
 	}
@@ -397,13 +382,13 @@ func (c *Compactor) recordScan(t *tenantState, m *manifest.Manifest, p *plan.Pla
 		t.dontWait = t.dontWait && slices.ContainsFunc(t.jobs, func(j plan.Job) bool { return j.Kind != kindRepair })
 		maps.DeleteFunc(t.failures, func(_ failureKey, f *failure) bool { return now.Sub(f.retryAt) > exclusionTime })
 	}
-	c.notifyWorkers()
-	c.endScan(t, now, err)
+	s.tenants.notifyWorkers()
+	s.endScan(t, now, err)
 }
 
-// endScan schedules the tenant's next scan, and records the error of this one. The caller must hold c.mu.
-func (c *Compactor) endScan(t *tenantState, now time.Time, err error) {
-	t.lastScan, t.nextScan = now, now.Add(jitter(c.scanInterval()))
+// endScan schedules the tenant's next scan, and records the error of this one. The caller must hold s.tenants.mu.
+func (s *scanner) endScan(t *tenantState, now time.Time, err error) {
+	t.lastScan, t.nextScan = now, now.Add(jitter(s.scanInterval()))
 	if err == nil {
 		t.failedAt, t.scanErr = time.Time{}, ""
 		return
@@ -416,6 +401,6 @@ func (c *Compactor) endScan(t *tenantState, now time.Time, err error) {
 	if t.failedAt.IsZero() {
 		t.failedAt = now
 	}
-	c.metrics.scanFailures.Inc()
-	c.log.Log(context.Background(), level, "compaction scan of tenant failed, retrying", "tenant", t.id, "err", err)
+	s.metrics.scanFailures.Inc()
+	s.log.Log(context.Background(), level, "compaction scan of tenant failed, retrying", "tenant", t.id, "err", err)
 }

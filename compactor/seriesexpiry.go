@@ -40,7 +40,7 @@ func seriesExpiry(
 }
 
 // logSeriesExpiry logs the grace periods that the saved notes have started.
-func (c *Compactor) logSeriesExpiry(tenantID string, notes []manifest.Annotation, grace time.Duration) {
+func (e *expirer) logSeriesExpiry(tenantID string, notes []manifest.Annotation, grace time.Duration) {
 	started := 0
 	for _, n := range notes {
 		if n.SeriesExpiry.Pending() && n.SeriesExpiry.Stage != n.WasSeriesExpiry.Stage {
@@ -48,14 +48,14 @@ func (c *Compactor) logSeriesExpiry(tenantID string, notes []manifest.Annotation
 		}
 	}
 	if started > 0 {
-		c.log.Info("grace period of retention by selector started", "tenant", tenantID, "blocks", started,
+		e.log.Info("grace period of retention by selector started", "tenant", tenantID, "blocks", started,
 			"grace_period", grace)
 	}
 }
 
 // markIfUnaffected completes a job for retention by selector without a rewrite if its block contains no
 // expired series. The block then keeps its rollup and its cache entries.
-func (c *Compactor) markIfUnaffected(ctx context.Context, a *jobRun, job *plan.Job) (done bool, _ error) {
+func (r *runner) markIfUnaffected(ctx context.Context, a *jobRun, job *plan.Job) (done bool, _ error) {
 	if job.Expired == nil || len(job.Deletions) > 0 {
 		return false, nil
 	}
@@ -64,31 +64,32 @@ func (c *Compactor) markIfUnaffected(ctx context.Context, a *jobRun, job *plan.J
 		found = job.Expired.Expires(lset)
 		return !found
 	}
-	if err := merge.Scan(ctx, c.mergeConfig(), c.bkt, a.tenant.id, b, a.progress, visit); err != nil || found {
+	if err := merge.Scan(ctx, r.mergeConfig(), r.bkt, a.tenant.id, b, a.progress, visit); err != nil || found {
 		return false, err
 	}
 
 	note := manifest.Annotation{ULID: b.ULID, WasSeriesExpiry: b.SeriesExpiry, SeriesExpiry: b.SeriesExpiry}
 	note.SeriesExpiry.Erased = true
-	return true, c.manifests.Annotate(ctx, a.tenant.id, note)
+	return true, r.manifests.Annotate(ctx, a.tenant.id, note)
 }
 
 // swapExpired is like swap for a job that erased expired series. A rewrite can take hours, so the rules,
 // the clock and the block's grace period are checked again. m is the manifest of the job's plan.
-func (c *Compactor) swapExpired(
+func (r *runner) swapExpired(
 	ctx context.Context, t *tenantState, m *manifest.Manifest, job *plan.Job, change manifest.Change,
 ) error {
-	if !slices.ContainsFunc(c.plan(m, c.now(), c.planLimits(t)).Jobs, func(j plan.Job) bool { return j.ID == job.ID }) {
+	p := r.scanner.plan(m, r.now(), r.scanner.planLimits(t))
+	if !slices.ContainsFunc(p.Jobs, func(j plan.Job) bool { return j.ID == job.ID }) {
 		return fmt.Errorf("%w, or its retention rules have changed", errStale)
 	}
 	b := &job.Inputs[0]
 	change.SeriesExpiry = b.SeriesExpiry
-	if err := c.swap(ctx, t.id, change); err != nil {
+	if err := r.swap(ctx, t.id, change); err != nil {
 		return err
 	}
 
-	c.metrics.retentionRewrites.Inc()
-	c.log.Info("expired series erased", "tenant", t.id, "block", b.ULID, "min_time", time.UnixMilli(b.MinTime).UTC(),
+	r.metrics.retentionRewrites.Inc()
+	r.log.Info("expired series erased", "tenant", t.id, "block", b.ULID, "min_time", time.UnixMilli(b.MinTime).UTC(),
 		"max_time", time.UnixMilli(b.MaxTime).UTC(), "retention", time.Duration(job.Expired.AgeMillis)*time.Millisecond)
 	return nil
 }

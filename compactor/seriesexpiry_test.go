@@ -124,10 +124,12 @@ func TestRetentionRewriteIsDiscardedAfterChange(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			testRules(t, func(t *testing.T, w *rulesFixture) {
 				var merges atomic.Int64
-				w.merge = func(ctx context.Context, id string, j merge.Job, p *merge.Progress) (*merge.Result, error) {
+				w.runner.merge = func(
+					ctx context.Context, id string, j merge.Job, p *merge.Progress,
+				) (*merge.Result, error) {
 					merges.Add(1)
 					change(w)
-					return w.mergeBlocks(ctx, id, j, p)
+					return w.runner.mergeBlocks(ctx, id, j, p)
 				}
 				w.setRules(oneHost, 0)
 				w.start()

@@ -13,22 +13,22 @@ import (
 
 // archiveSources removes the long source lists of old blocks from the manifest. It returns the latest
 // known manifest, even on error.
-func (c *Compactor) archiveSources(ctx context.Context, m *manifest.Manifest) (*manifest.Manifest, error) {
+func (s *scanner) archiveSources(ctx context.Context, m *manifest.Manifest) (*manifest.Manifest, error) {
 	if m.Deleting() {
 		return m, nil
 	}
-	mismatched, err := c.manifests.ArchiveSources(ctx, m)
+	mismatched, err := s.manifests.ArchiveSources(ctx, m)
 	if len(mismatched) > 0 {
-		c.log.Warn("meta.json of old blocks is missing or differs from the manifest; run duramenctl repair",
+		s.log.Warn("meta.json of old blocks is missing or differs from the manifest; run duramenctl repair",
 			"tenant", m.Tenant, "blocks", len(mismatched), "first", mismatched[0])
 	}
-	return c.known(m), err
+	return s.known(m), err
 }
 
 // loadSources fills in the archived sources of a job's inputs, which the output must inherit. It also
 // reads the other lists that the swap needs, so that a corrupt meta.json is repaired before the merge.
-func (c *Compactor) loadSources(ctx context.Context, m *manifest.Manifest, job *plan.Job) error {
-	loaded, err := m.WithSources(ctx, c.bkt, func(b *manifest.Block) bool {
+func (r *runner) loadSources(ctx context.Context, m *manifest.Manifest, job *plan.Job) error {
+	loaded, err := m.WithSources(ctx, r.bkt, func(b *manifest.Block) bool {
 		return slices.ContainsFunc(job.Inputs, func(in manifest.Block) bool { return b.MayShareSources(&in) })
 	})
 	if unreadable, ok := errors.AsType[*manifest.SourcesError](err); ok {

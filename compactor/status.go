@@ -164,10 +164,10 @@ type RunningJob struct {
 // compaction is furthest behind come first. The limit argument caps the number of tenants.
 func (c *Compactor) Status(limit int) Status {
 	now := c.now()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	s := Status{Tenants: []TenantStatus{}, TenantsTotal: len(c.tenants)}
-	all := slices.SortedFunc(maps.Values(c.tenants), func(a, b *tenantState) int {
+	c.tenants.mu.Lock()
+	defer c.tenants.mu.Unlock()
+	s := Status{Tenants: []TenantStatus{}, TenantsTotal: len(c.tenants.byID)}
+	all := slices.SortedFunc(maps.Values(c.tenants.byID), func(a, b *tenantState) int {
 		return cmp.Or(cmp.Compare(b.lag(now), a.lag(now)), cmp.Compare(len(b.running), len(a.running)),
 			cmp.Compare(a.id, b.id))
 	})
@@ -181,9 +181,9 @@ func (c *Compactor) Status(limit int) Status {
 // track the tenant.
 func (c *Compactor) TenantStatus(tenantID string) (TenantStatus, bool) {
 	now := c.now()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	t := c.tenants[tenantID]
+	c.tenants.mu.Lock()
+	defer c.tenants.mu.Unlock()
+	t := c.tenants.byID[tenantID]
 	if t == nil {
 		return TenantStatus{}, false
 	}
@@ -202,16 +202,16 @@ type TenantSize struct {
 // Sizes returns the number and total size of the blocks of each tenant that this compactor handles,
 // in unspecified order.
 func (c *Compactor) Sizes() []TenantSize {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	all := make([]TenantSize, 0, len(c.tenants))
-	for id, t := range c.tenants {
+	c.tenants.mu.Lock()
+	defer c.tenants.mu.Unlock()
+	all := make([]TenantSize, 0, len(c.tenants.byID))
+	for id, t := range c.tenants.byID {
 		all = append(all, TenantSize{id, t.sum.Version, t.sum.Blocks, t.sum.Bytes + t.sum.RollupBytes})
 	}
 	return all
 }
 
-// status returns the current status of the tenant. The caller must hold Compactor.mu.
+// status returns the current status of the tenant. The caller must hold tenantTable.mu.
 func (t *tenantState) status(now time.Time) TenantStatus {
 	s := t.sum.TenantStatus
 	s.Tenant, s.OldestUncompactedRangeAge, s.Skips = t.id, t.lag(now).Seconds(), append([]plan.Skip{}, s.Skips...)

@@ -37,7 +37,7 @@ func TestTenantDeletionCancelsJobs(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			faketime.Test(t, func(t *testing.T) {
 				w := newFixture(t, bucket.NewInMemory())
-				w.repair = blockingRepair
+				w.repairer.repair = blockingRepair
 				w.merger.setFault(func(ctx context.Context, tenantID string, job merge.Job) error {
 					if tenantID == "other" {
 						return nil

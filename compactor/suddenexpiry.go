@@ -71,19 +71,19 @@ func graceStartAge(rules *tenant.RetentionRules, stage *tenant.RetentionStage, g
 
 // reportSuddenExpiries updates the tenant's result of findSuddenExpiries, and logs an increase. The caller must
 // hold t.scanLock.
-func (c *Compactor) reportSuddenExpiries(t *tenantState, m *manifest.Manifest) {
+func (e *expirer) reportSuddenExpiries(t *tenantState, m *manifest.Manifest) {
 	limits := plan.Limits{
-		Retention: c.limits.RetentionPeriod(t.id), RetentionRules: c.limits.RetentionRules(t.id),
-		RetentionGracePeriod: c.limits.RetentionGracePeriod(t.id),
+		Retention: e.limits.RetentionPeriod(t.id), RetentionRules: e.limits.RetentionRules(t.id),
+		RetentionGracePeriod: e.limits.RetentionGracePeriod(t.id),
 	}
-	found := findSuddenExpiries(m, limits, c.now().UnixMilli(), t.suddenExpiries)
+	found := findSuddenExpiries(m, limits, e.now().UnixMilli(), t.suddenExpiries)
 	if len(found) > len(t.suddenExpiries) {
-		c.log.Warn("old samples expired suddenly; if this is a mistake, correct the retention within the grace period",
+		e.log.Warn("old samples expired suddenly; if this is a mistake, correct the retention within the grace period",
 			"tenant", t.id, "blocks", len(found), "retention", limits.Retention,
 			"grace_period", limits.RetentionGracePeriod)
 	}
 
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	e.tenants.mu.Lock()
+	defer e.tenants.mu.Unlock()
 	t.suddenExpiries = found
 }

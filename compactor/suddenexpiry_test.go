@@ -18,12 +18,12 @@ func TestShortenedRetentionIsReportedUntilItIsCorrected(t *testing.T) {
 				shorten(w)
 				for scan := range 11 * 12 {
 					w.scanOnce("acme", scan == 10)
-					require.Len(t, w.tenants["acme"].suddenExpiries, 1, "scan %d", scan)
+					require.Len(t, w.tenants.byID["acme"].suddenExpiries, 1, "scan %d", scan)
 					time.Sleep(5 * time.Minute)
 				}
 				w.setRules("", 0)
 				w.scanOnce("acme", false)
-				require.Empty(t, w.tenants["acme"].suddenExpiries)
+				require.Empty(t, w.tenants.byID["acme"].suddenExpiries)
 			})
 		})
 	}
@@ -37,7 +37,7 @@ func TestRegularExpiryIsNotReported(t *testing.T) {
 		for scan := 0; len(w.manifest("acme").Blocks) > 0; scan++ {
 			require.Less(t, scan, 10*24*12, "the block must be deleted")
 			w.scanOnce("acme", scan%(11*12) == 0)
-			require.Empty(t, w.tenants["acme"].suddenExpiries, "scan %d", scan)
+			require.Empty(t, w.tenants.byID["acme"].suddenExpiries, "scan %d", scan)
 			time.Sleep(5 * time.Minute)
 		}
 	})
@@ -50,9 +50,9 @@ func TestStageThatWaitsForAnotherIsNotReported(t *testing.T) {
 		w.start()
 		require.Equal(t, 4, w.seriesAfter(80))
 		require.Equal(t, 1, w.status("acme").RetentionPending)
-		w.mu.Lock()
-		defer w.mu.Unlock()
-		require.Empty(t, w.tenants["acme"].suddenExpiries)
+		w.tenants.mu.Lock()
+		defer w.tenants.mu.Unlock()
+		require.Empty(t, w.tenants.byID["acme"].suddenExpiries)
 	})
 }
 
@@ -63,7 +63,7 @@ func TestSuddenExpiryIsReportedWithoutGracePeriod(t *testing.T) {
 		for _, want := range []int{1, 1, 0} {
 			w.scanOnce("acme", false)
 			require.Empty(t, w.manifest("acme").Blocks)
-			require.Len(t, w.tenants["acme"].suddenExpiries, want)
+			require.Len(t, w.tenants.byID["acme"].suddenExpiries, want)
 			time.Sleep(40 * time.Minute)
 		}
 	})

@@ -64,7 +64,7 @@ func newFixture(t *testing.T, bkt bucket.Bucket) *fixture {
 		slog.New(slog.DiscardHandler), w.reg)
 	require.NoError(t, err)
 	w.merger = &fakeMerger{}
-	w.merge, w.repair = w.merger.Merge, failingRepair
+	w.runner.merge, w.repairer.repair = w.merger.Merge, failingRepair
 	return w
 }
 
@@ -101,9 +101,9 @@ func (w *fixture) add(tenantID string, replicas int, mint, maxt time.Time) {
 // addAtOnce is like add but blocks scans meanwhile, so that a plan sees either all of the blocks or
 // none.
 func (w *fixture) addAtOnce(tenantID string, replicas int, mint, maxt time.Time) {
-	w.mu.Lock()
-	scanLock := w.tenant(tenantID).scanLock
-	w.mu.Unlock()
+	w.tenants.mu.Lock()
+	scanLock := w.tenants.track(tenantID).scanLock
+	w.tenants.mu.Unlock()
 	scanLock <- struct{}{}
 	w.add(tenantID, replicas, mint, maxt)
 	<-scanLock

@@ -22,18 +22,18 @@ type View struct {
 // View returns a snapshot of a tenant's compaction status, including its running and failed jobs.
 // It returns nil if this compactor does not track the tenant.
 func (c *Compactor) View(tenantID string) *View {
-	c.mu.Lock()
-	t := c.tenants[tenantID]
-	c.mu.Unlock()
+	c.tenants.mu.Lock()
+	t := c.tenants.byID[tenantID]
+	c.tenants.mu.Unlock()
 	if t == nil {
 		return nil
 	}
-	v := &View{Limits: c.planLimits(t), Failures: map[string]JobFailure{}}
+	v := &View{Limits: c.scanner.planLimits(t), Failures: map[string]JobFailure{}}
 	if c.opts.Problems != nil {
 		v.Incomplete = c.opts.Problems.IncompleteBlocks(tenantID)
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	c.tenants.mu.Lock()
+	defer c.tenants.mu.Unlock()
 	v.Running = t.status(c.now()).Running
 	for key, f := range t.failures {
 		if key.job != "" {
