@@ -103,16 +103,15 @@ func (r *Ruler) assign(ctx context.Context, results <-chan pollResult) error {
 	tick := time.NewTicker(syncInterval)
 	defer tick.Stop()
 	for {
-		var added map[string]bool
 		select {
 		case result := <-results:
-			added = r.updateRules(result)
+			r.updateRules(result)
 		case <-tick.C:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 		r.forgetCrashesOfDisabledTenants()
-		r.syncGroups(ctx, added)
+		r.syncGroups(ctx)
 		r.reportSkippedGroups()
 		r.announce()
 	}
@@ -148,23 +147,11 @@ func groupKey(tenantID string, group *rulestore.Group) string {
 }
 
 // updateRules updates the ruler's in-memory rule groups after a poll of the rule store. A tenant
-// that is missing from the result is removed, unless the poll was incomplete. The result is true for the key of
-// each group that the previous poll did not have, if an earlier poll was complete.
-func (r *Ruler) updateRules(result pollResult) (added map[string]bool) {
-	added = map[string]bool{}
+// that is missing from the result is removed, unless the poll was incomplete.
+func (r *Ruler) updateRules(result pollResult) {
 	for tenantID, set := range result.sets {
-		known := r.rules[tenantID]
-		if known != nil && known.set == set {
-			continue
-		}
-		r.rules[tenantID] = newTenantRules(tenantID, set)
-		for _, key := range r.rules[tenantID].keys {
-			added[key] = r.announced.rulesLoaded
-		}
-		if known != nil {
-			for _, key := range known.keys {
-				delete(added, key)
-			}
+		if known := r.rules[tenantID]; known == nil || known.set != set {
+			r.rules[tenantID] = newTenantRules(tenantID, set)
 		}
 	}
 	if result.complete {
@@ -182,13 +169,12 @@ func (r *Ruler) updateRules(result pollResult) (added map[string]bool) {
 		idle = idle && (len(known.keys) == 0 || tenantID == r.opts.SelfMonitoringTenant)
 	}
 	r.outages.setIdle(idle)
-	return added
 }
 
 // syncGroups makes the running rule groups match the groups that are assigned to this ruler. It
 // starts new groups and updates changed groups. It stops groups that were deleted or have moved to
-// another ruler. The "added" argument is the result of updateRules, or nil if there was no poll.
-func (r *Ruler) syncGroups(ctx context.Context, added map[string]bool) {
+// another ruler.
+func (r *Ruler) syncGroups(ctx context.Context) {
 	r.outages.assumeConfirmed(r.progressBeforeStart())
 	created := r.cluster.CreatedAt()
 	if created.After(r.now()) {
@@ -213,8 +199,6 @@ func (r *Ruler) syncGroups(ctx context.Context, added map[string]bool) {
 			}
 			if def := newDefinition(known, i, r.now()); g == nil || !g.change(def) {
 				g = newGroup(r.deps, tenantID, def, done, created, peersUpTo.IsZero())
-				// A first version alone proves nothing: another ruler may have evaluated it, or missed a deletion.
-				g.resumed = !def.FirstVersion || !added[key]
 				r.groups[key] = g
 				r.wg.Add(1)
 				g.start(ctx, r.wg.Done)

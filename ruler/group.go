@@ -39,7 +39,6 @@ type group struct {
 
 	tenant  string
 	created time.Time      // when this process took over the group
-	resumed bool           // true if the group may have alerts from before this process took it over
 	set     *rulestore.Set // rule set that contains the newest definition; guarded by Ruler.mu
 
 	mu         sync.Mutex
@@ -85,9 +84,6 @@ type progress struct {
 	reason      string        // the last error that caused a retry
 	hold        hold          // why a rule is waiting after an outage
 	clientLags  bool          // true while a recording rule waits for a lagging client
-	// delayedAt is the time of the takeover, or the last time at which a rule recovered from a failure, or waited
-	// because of a write outage or a failing input. It is zero once the group has caught up.
-	delayedAt time.Time
 
 	// Start time and duration of the current evaluation of the group, and of the last complete
 	// evaluation.
@@ -129,9 +125,6 @@ func newGroup(d *deps, tenantID string, def definition, done, notBefore time.Tim
 	}
 
 	g.done = first
-	if first.Before(now) {
-		g.delayedAt = now
-	}
 	for _, t := range g.tasks {
 		t.done, t.outdatedAt = first, now
 	}
@@ -152,9 +145,6 @@ func (g *group) requireRestore() {
 // stale markers at the next evaluation. The caller must hold g.mu, and no rule evaluation may be
 // running.
 func (g *group) apply(def definition, l loadedRules) {
-	for _, t := range g.tasks {
-		t.lateAtEdit = g.hasOutdatedAlerts(t, g.now()) // The new definition can postpone the next evaluation.
-	}
 	oldRules, oldTasks, oldSchedule := g.rules, g.tasks, g.schedule
 	wasOutline := g.unloaded != nil || g.blank
 	g.definition, g.loadedRules = def, l
@@ -176,6 +166,10 @@ func (g *group) apply(def definition, l loadedRules) {
 		if id := ruleIdentity(t.rule); t.rule != nil && len(unmatched[id]) > 0 {
 			t.inherit(unmatched[id][0], oldSchedule, def.changed())
 			unmatched[id] = unmatched[id][1:]
+		}
+		// The interval may have changed. An edit must not make outdated alerts current again.
+		if t.currentUntil.After(g.now()) {
+			t.currentUntil = g.schedule.currentUntil(t.evaluated, g.created)
 		}
 	}
 
@@ -231,7 +225,7 @@ func (t *task) inherit(old *task, oldSchedule schedule, changed time.Time) {
 	if oldAlerting, wasAlerting := old.rule.(*rules.AlertingRule); ok && wasAlerting {
 		alerting.SetRestored(oldAlerting.Restored())
 		if err := oldAlerting.LastError(); !alerting.Restored() && errkind.Of(err).Retry() {
-			// The API needs the error to warn that alerts may be missing.
+			// The API must keep showing why the alerts are unknown.
 			alerting.SetHealth(rules.HealthBad)
 			alerting.SetLastError(err)
 		}
@@ -328,9 +322,6 @@ func (g *group) summarize() {
 	if !failing {
 		g.reason = ""
 	}
-	if !g.delayedAt.IsZero() && g.caughtUp() {
-		g.delayedAt = time.Time{}
-	}
 
 	if g.started.IsZero() || evaluated.IsZero() || evaluated.Equal(g.evaluated) {
 		return
@@ -342,25 +333,10 @@ func (g *group) summarize() {
 	g.started, g.took = time.Time{}, 0
 }
 
-// caughtUp reports whether the group has run all evaluations that are due. If the rules together need about a whole
-// interval or longer, an evaluation is always due, so the group only has to reach g.delayedAt. The caller must hold
-// g.mu.
-func (g *group) caughtUp() bool {
-	var total time.Duration
-	for _, t := range g.tasks {
-		total += t.avgDuration
-	}
-	next := g.schedule.first(g.done)
-	return next.After(g.now()) || next.After(g.delayedAt) && g.fillsInterval(total)
-}
-
 // isSlow reports whether the rule t or its group needs about a whole interval, or longer, for one evaluation.
 func (g *group) isSlow(t *task) bool {
-	return g.fillsInterval(max(t.avgDuration, g.avgDuration))
+	return max(t.avgDuration, g.avgDuration) > g.schedule.interval*9/10
 }
-
-// fillsInterval reports whether d is about as long as the group's interval, or longer.
-func (g *group) fillsInterval(d time.Duration) bool { return d > g.schedule.interval*9/10 }
 
 // recordSkipped records that at least one rule skipped the evaluations in [from, to). The caller
 // must hold g.mu.

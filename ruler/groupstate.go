@@ -1,6 +1,7 @@
 package ruler
 
 import (
+	"fmt"
 	"slices"
 	"strconv"
 	"time"
@@ -9,10 +10,8 @@ import (
 	v1 "github.com/prometheus/prometheus/web/api/v1"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/timecmp"
 )
-
-// toleratedLateness prevents warnings about outdated alerts after brief delays of groups with short intervals.
-const toleratedLateness = 15 * time.Second
 
 // state returns a snapshot of the group's state for the API. The boolean is false if the group has
 // been deleted.
@@ -30,7 +29,6 @@ func (g *group) state(now time.Time) (GroupState, bool) {
 		LastEvaluation: g.lastStarted,
 		EvaluationTime: g.lastTook.Seconds(),
 		Waiting:        g.hold.reason,
-		Restoring:      g.resumed && g.evaluated.IsZero(),
 	}
 	if g.denied != nil {
 		state.LoadError = g.denied.err.Error()
@@ -42,23 +40,41 @@ func (g *group) state(now time.Time) (GroupState, bool) {
 		case t.rule != nil:
 			state.Rules = append(state.Rules, ruleState(t.rule))
 		}
-		state.Outdated = state.Outdated || g.hasOutdatedAlerts(t, now)
+	}
+	if state.AlertsCurrentUntil = g.alertsCurrentUntil(now); now.After(state.AlertsCurrentUntil) {
+		state.AlertsCause = g.delayCause()
 	}
 	return state, !g.definition.deleted
 }
 
-// hasOutdatedAlerts reports whether t is an alerting rule whose evaluation is late. In a delayed group, any due
-// evaluation counts as late. In other groups the evaluation may be running normally, so it must be late by more than
-// the interval and toleratedLateness. It returns false before the rule's first evaluation. The caller must hold g.mu.
-func (g *group) hasOutdatedAlerts(t *task, now time.Time) bool {
-	if _, alerting := t.rule.(*rules.AlertingRule); !alerting || t.evaluated.IsZero() {
-		return false
+// alertsCurrentUntil returns the earliest taskState.currentUntil of the group's alerting rules. The
+// caller must hold g.mu.
+func (g *group) alertsCurrentUntil(now time.Time) time.Time {
+	if g.blank {
+		return time.Time{}
 	}
-	// Skipped evaluations advance t.done, but do not update the alerts.
-	lateness := now.Sub(g.schedule.first(t.evaluated.Add(1)))
-	late := !g.delayedAt.IsZero() || lateness > max(g.schedule.interval, toleratedLateness)
-	due := !g.schedule.first(t.done).After(now)
-	return due && late || t.lateAtEdit
+	until := g.schedule.currentUntil(now, g.created) // for a group without alerting rules
+	for _, t := range g.tasks {
+		if _, alerting := t.rule.(*rules.AlertingRule); alerting {
+			until = timecmp.Earlier(until, t.currentUntil)
+		}
+	}
+	return until
+}
+
+// delayCause returns the likely reason why the group's alerts are not current, or "" if no reason is
+// known. The caller must hold g.mu.
+func (g *group) delayCause() string {
+	switch skip := g.skipReason(); {
+	case skip != nil:
+		return skip.Error()
+	case g.denied != nil:
+		return g.denied.err.Error()
+	case g.hold.reason == "" && g.reason != "":
+		return fmt.Sprintf("a rule fails: %.200s", g.reason)
+	default:
+		return g.hold.reason
+	}
 }
 
 // ruleState returns a snapshot of a rule's health and, for an alerting rule, of its active alerts.
@@ -78,8 +94,7 @@ func ruleState(rule rules.Rule) RuleState {
 	if !ok {
 		return state
 	}
-	// Before the restore, alerts have wrong start times, and a temporary error can hide firing alerts.
-	if !alerting.Restored() && (alerting.ActiveAlertsCount() > 0 || errkind.Of(rule.LastError()).Retry()) {
+	if awaitsRestore(rule) {
 		state.State = rules.StateUnknown.String()
 		return state
 	}
@@ -98,4 +113,11 @@ func ruleState(rule rules.Rule) RuleState {
 		state.Alerts = append(state.Alerts, apiAlert)
 	}
 	return state
+}
+
+// awaitsRestore reports whether rule is an alerting rule whose alerts must not be shown yet. Before the
+// restore, alerts have wrong start times, and a temporary error can hide firing alerts.
+func awaitsRestore(rule rules.Rule) bool {
+	alerting, ok := rule.(*rules.AlertingRule)
+	return ok && !alerting.Restored() && (alerting.ActiveAlertsCount() > 0 || errkind.Of(rule.LastError()).Retry())
 }

@@ -4,11 +4,13 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/model/rulefmt"
+	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/writestatus"
@@ -25,6 +27,9 @@ func startFiringRule(w *testEnv) func() RuleState {
 	m := w.startMember("a", w.dir())
 	return func() RuleState { return m.ruler.Groups(testTenant)[0].Rules[0] }
 }
+
+// outdated reports whether the API would warn about the alerts of s now.
+func (s GroupState) outdated() bool { return time.Now().After(s.AlertsCurrentUntil) }
 
 func TestStateHidesUnfinishedEvaluation(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
@@ -66,6 +71,7 @@ func TestStateIsUnknownUntilAlertsAreRestored(t *testing.T) {
 					require.Contains(t, rule.LastError, "no bucket")
 					require.Equal(t, "unknown", rule.State)
 					require.Empty(t, rule.Alerts)
+					require.Zero(t, w.member("a").ruler.Groups(testTenant)[0].AlertsCurrentUntil)
 				}
 				w.sleep(3 * time.Minute)
 				requireUnknown()
@@ -84,8 +90,8 @@ func TestStateIsUnknownUntilAlertsAreRestored(t *testing.T) {
 
 // A ruler does not evaluate a definition for times before its edit. After a restart, the alerts can therefore be
 // unknown for a whole interval.
-func TestStateIsRestoringUntilAlertsReturn(t *testing.T) {
-	for _, change := range []string{"none", "edited", "deleted and created"} {
+func TestStateHasNoTimeUntilAlertsReturn(t *testing.T) {
+	for _, change := range []string{"none", "edited"} {
 		t.Run(change, func(t *testing.T) {
 			faketime.Test(t, func(t *testing.T) {
 				w := newTestEnv(t)
@@ -93,58 +99,148 @@ func TestStateIsRestoringUntilAlertsReturn(t *testing.T) {
 				m := w.startMember("a", dir)
 				w.sleep(time.Second)
 				group := alwaysGroup(w)
-				group.Interval, group.FirstVersion = model.Duration(time.Minute), true
+				group.Interval = model.Duration(time.Minute)
 				group.Rules[0].Expr += slowSuffix
 				w.define(group)
 				// untilFiring checks each state in which the alert is missing, and returns the number of these states.
-				untilFiring := func(restoring bool) (missing int) {
+				untilFiring := func() (missing int) {
 					poll.Until(t, func() bool {
 						for _, s := range m.ruler.Groups(testTenant) {
 							if len(s.Rules) > 0 && len(s.Rules[0].Alerts) > 0 {
 								return true
 							}
 							missing++
-							require.Equal(t, restoring, s.Restoring, "%+v", s)
+							require.Zero(t, s.AlertsCurrentUntil, "%+v", s)
 						}
 						return false
 					}, 2*time.Minute, 10*time.Millisecond)
 					return missing
 				}
-				require.Positive(t, untilFiring(false))
+				require.Positive(t, untilFiring())
 
 				if change != "none" {
-					group.ChangedAt, group.FirstVersion = time.Now().UnixMilli(), change != "edited"
+					group.ChangedAt = time.Now().UnixMilli()
 					group.Limit = 10
 					w.define(group)
 				}
 				w.sleep(time.Second)
 				m.kill()
 				m = w.startMember("a", dir)
-				require.Positive(t, untilFiring(true))
+				require.Positive(t, untilFiring())
 				w.sleep(time.Second)
-				require.False(t, m.ruler.Groups(testTenant)[0].Restoring)
+				require.False(t, m.ruler.Groups(testTenant)[0].outdated())
 			})
 		})
 	}
 }
 
-// The first evaluation of a new group can become due before the ruler reads the group.
-func TestNewGroupIsNotRestoring(t *testing.T) {
+// A rule that is at fault has no alerts, as in Prometheus. Once the fault ends, the rule needs its stored state.
+func TestStateLosesItsTimeIfLaterRestoreFails(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		w := newTestEnv(t)
+		w.statesErr = errNoBucket
+		group := alwaysGroup(w)
+		group.Limit = 1
+		group.Rules[0].Expr = fmt.Sprintf("vector(1) or load and on() vector(time()) < %d",
+			w.start.Add(2*time.Minute).Unix())
+		w.define(group)
+		m := w.startMember("a", w.dir())
+		w.sleep(90 * time.Second)
+		s := m.ruler.Groups(testTenant)[0]
+		require.Contains(t, s.Rules[0].LastError, "limit")
+		require.False(t, s.outdated())
+
+		poll.Until(t, func() bool {
+			s = m.ruler.Groups(testTenant)[0]
+			return s.Rules[0].State == "unknown"
+		}, 5*time.Minute, time.Second)
+		require.Zero(t, s.AlertsCurrentUntil)
+		require.Equal(t, "a rule fails: no bucket", s.AlertsCause)
+	})
+}
+
+func TestStateOfGroupWithoutAlertingRules(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w := newTestEnv(t)
+		w.parser = slowParser{parser.NewParser(parser.Options{})}
+		w.define(groupOf(rulefmt.Rule{Record: "r", Expr: "slow"}))
+		m := w.startMember("a", w.dir())
+		poll.Until(t, func() bool { return len(m.ruler.Groups(testTenant)) > 0 }, time.Minute, 100*time.Millisecond)
+		require.Zero(t, m.ruler.Groups(testTenant)[0].AlertsCurrentUntil, "the rules are not loaded yet")
+
+		w.setStoreDown(true)
+		w.sleep(2 * time.Minute)
+		require.False(t, m.ruler.Groups(testTenant)[0].outdated())
+	})
+}
+
+// A skipped evaluation does not update the alerts.
+func TestStateIsOutdatedWhileRulesAreDisabled(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w := newTestEnv(t)
+		w.define(alwaysGroup(w))
+		m := w.startMember("a", w.dir())
+		for _, disabled := range []bool{false, true, false} {
+			w.rulesDisabled.Store(disabled)
+			w.sleep(3 * time.Minute)
+			s := m.ruler.Groups(testTenant)[0]
+			require.Equal(t, disabled, s.outdated())
+			require.Equal(t, disabled, strings.Contains(s.AlertsCause, "rules_disabled"))
+		}
+	})
+}
+
+// A replay of a few seconds is within toleratedLateness, but the previous owner has reported newer alerts.
+func TestStateIsOutdatedDuringShortReplay(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w := newTestEnv(t)
+		group := alwaysGroup(w)
+		group.Interval = model.Duration(time.Second)
+		w.define(group)
+		dir := w.dir()
+		m := w.startMember("a", dir)
+		w.sleep(time.Minute + 2*time.Second)
+		reported := m.ruler.Groups(testTenant)[0].EvaluatedUpTo
+		m.kill()
+
+		m = w.startMember("a", dir)
+		var replayed bool
+		for range 1000 {
+			w.sleep(10 * time.Millisecond)
+			for _, s := range m.ruler.Groups(testTenant) {
+				if s.EvaluatedUpTo.Before(reported) && time.Since(s.EvaluatedUpTo) < toleratedLateness {
+					replayed = true
+					require.True(t, s.outdated(), "%+v", s)
+				}
+			}
+		}
+		require.True(t, replayed)
+		require.False(t, m.ruler.Groups(testTenant)[0].outdated())
+	})
+}
+
+func TestTimeOfCurrentAlertsFollowsEditedInterval(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w := newTestEnv(t)
+		group := alwaysGroup(w)
+		setInterval := func(d time.Duration) {
+			group.ChangedAt, group.Interval = time.Now().UnixMilli(), model.Duration(d)
+			w.define(group)
+		}
+		setInterval(5 * time.Second)
 		m := w.startMember("a", w.dir())
 		w.sleep(time.Minute)
-		w.define() // This change delays the next poll by minPollInterval.
-		w.sleep(100 * time.Millisecond)
 
-		group := alwaysGroup(w)
-		group.Interval, group.FirstVersion, group.ChangedAt = model.Duration(time.Second), true, time.Now().UnixMilli()
-		w.define(group)
-		poll.Until(t, func() bool { return len(m.ruler.Groups(testTenant)) > 0 }, time.Minute, time.Millisecond)
-		s := m.ruler.Groups(testTenant)[0]
-		require.Positive(t, s.BehindSeconds)
-		require.Zero(t, s.EvaluatedUpTo)
-		require.False(t, s.Restoring)
+		setInterval(10 * time.Minute)
+		for range 600 {
+			w.sleep(time.Second)
+			require.False(t, m.ruler.Groups(testTenant)[0].outdated())
+		}
+
+		w.setStoreDown(true)
+		setInterval(5 * time.Second)
+		w.sleep(30 * time.Second)
+		require.True(t, m.ruler.Groups(testTenant)[0].outdated())
 	})
 }
 
@@ -164,11 +260,12 @@ func TestStateIsOutdatedDuringReplay(t *testing.T) {
 				}
 			}
 		}
-		requireCurrent := func(state GroupState) { require.False(t, state.Outdated) }
+		requireCurrent := func(state GroupState) { require.False(t, state.outdated()) }
 
 		w.startMember("a", w.dir())
+		w.sleep(70 * time.Second) // until the first evaluation
 		observe(2*time.Minute, requireCurrent)
-		w.sleep(6 * time.Minute)
+		w.sleep(5 * time.Minute)
 		w.member("a").kill()
 
 		w.startMember("a", w.dir()) // Without saved progress, the ruler starts ten minutes in the past.
@@ -176,7 +273,7 @@ func TestStateIsOutdatedDuringReplay(t *testing.T) {
 		observe(10*time.Second, func(state GroupState) {
 			if len(state.Rules) > 0 && len(state.Rules[0].Alerts) > 0 {
 				firedAgain = true
-				require.True(t, state.Outdated)
+				require.True(t, state.outdated())
 			}
 		})
 		require.True(t, firedAgain)
@@ -197,14 +294,14 @@ func TestStateIsOutdatedUntilCaughtUp(t *testing.T) {
 		var oldAfterTakeover bool
 		for ; time.Since(takenOver) < 5*time.Minute; w.sleep(10 * time.Millisecond) {
 			for _, s := range m.ruler.Groups(testTenant) {
-				if s.BehindSeconds > 0.5 && len(s.Rules) > 0 && len(s.Rules[0].Alerts) > 0 {
-					require.True(t, s.Outdated, "%+v", s)
+				if s.BehindSeconds > toleratedLateness.Seconds() && len(s.Rules) > 0 && len(s.Rules[0].Alerts) > 0 {
+					require.True(t, s.outdated(), "%+v", s)
 					oldAfterTakeover = oldAfterTakeover || s.EvaluatedUpTo.After(takenOver)
 				}
 			}
 		}
 		require.True(t, oldAfterTakeover)
-		require.False(t, m.ruler.Groups(testTenant)[0].Outdated)
+		require.False(t, m.ruler.Groups(testTenant)[0].outdated())
 	})
 }
 
@@ -222,7 +319,7 @@ func TestOutdatedStateEndsIfGroupCannotCatchUp(t *testing.T) {
 
 		m := w.startMember("a", w.dir())
 		outdated := func() bool {
-			return slices.ContainsFunc(m.ruler.Groups(testTenant), func(s GroupState) bool { return s.Outdated })
+			return slices.ContainsFunc(m.ruler.Groups(testTenant), GroupState.outdated)
 		}
 		poll.Until(t, outdated, time.Minute, 10*time.Millisecond)
 		poll.Until(t, func() bool { return !outdated() }, catchUpTime, time.Second)
@@ -255,12 +352,12 @@ func TestStateIsOutdatedWhileRuleFails(t *testing.T) {
 				for end := time.Now().Add(catchUpTime + time.Minute); time.Now().Before(end); w.sleep(time.Second) {
 					s := m.ruler.Groups(testTenant)[0]
 					require.Len(t, s.Rules[0].Alerts, 1)
-					require.True(t, s.Outdated, "%+v", s)
+					require.True(t, s.outdated(), "%+v", s)
 				}
 
 				w.setUnavailableExpr("")
 				w.sleep(2 * time.Minute)
-				require.False(t, m.ruler.Groups(testTenant)[0].Outdated)
+				require.False(t, m.ruler.Groups(testTenant)[0].outdated())
 			})
 		})
 	}
@@ -297,7 +394,7 @@ func TestStateIsOutdatedDuringWriteOutage(t *testing.T) {
 						}
 					}
 				}
-				requireCurrent := func(s GroupState) { require.False(t, s.Outdated, "%+v", s) }
+				requireCurrent := func(s GroupState) { require.False(t, s.outdated(), "%+v", s) }
 				var seenOld bool
 				requireMarkedIfOld := func(s GroupState) {
 					for _, r := range s.Rules {
@@ -307,12 +404,12 @@ func TestStateIsOutdatedDuringWriteOutage(t *testing.T) {
 						seconds, err := strconv.ParseFloat(r.Alerts[0].Value, 64)
 						require.NoError(t, err)
 						next := time.Unix(int64(seconds), 0).Add(queryOffset + time.Duration(groups[0].Interval))
-						if late := time.Since(next); late > 2*time.Second {
+						if late := time.Since(next); late > time.Duration(groups[0].Interval)+time.Second {
 							seenOld = true
-							require.True(t, s.Outdated, "%s is %s late: %+v", r.Name, late, s)
+							require.True(t, s.outdated(), "%s is %s late: %+v", r.Name, late, s)
 						}
 					}
-					if s.Name == "derived" { // This group has no alerting rule.
+					if s.Name == "derived" && len(s.Rules) > 0 { // This group has no alerting rule.
 						requireCurrent(s)
 					}
 				}
@@ -341,7 +438,7 @@ func TestStateIsOutdatedWhileInputFails(t *testing.T) {
 		m := w.startMember("a", w.dir())
 		outdatedAfter := func(d time.Duration) bool {
 			w.sleep(d)
-			return m.ruler.Groups(testTenant)[0].Outdated
+			return m.ruler.Groups(testTenant)[0].outdated()
 		}
 
 		require.False(t, outdatedAfter(time.Minute))
@@ -374,12 +471,12 @@ func TestStateStaysOutdatedAfterEdit(t *testing.T) {
 			w.sleep(time.Second)
 			s := m.ruler.Groups(testTenant)[0]
 			require.Len(t, s.Rules[0].Alerts, 1)
-			require.True(t, s.Outdated, "%+v", s)
+			require.True(t, s.outdated(), "%+v", s)
 		}
 
 		w.setStoreDown(false)
 		w.sleep(time.Minute)
-		require.False(t, m.ruler.Groups(testTenant)[0].Outdated)
+		require.False(t, m.ruler.Groups(testTenant)[0].outdated())
 	})
 }
 
@@ -405,17 +502,17 @@ func TestStateIsOutdatedWhileQueryHangs(t *testing.T) {
 					w.sleep(d)
 					return m.ruler.Groups(testTenant)[0]
 				}
-				require.False(t, stateAfter(time.Minute).Outdated)
+				require.False(t, stateAfter(time.Minute).outdated())
 
 				w.setBlockedExpr(tt.hanging)
 				poll.Until(t, func() bool { return stateAfter(0).BehindSeconds > 0 }, time.Minute, time.Second)
-				require.False(t, stateAfter(tt.tolerated-2*time.Second).Outdated)
+				require.False(t, stateAfter(tt.tolerated-2*time.Second).outdated())
 				s := stateAfter(3 * time.Second)
 				require.Equal(t, []string{"ok", "ok"}, []string{s.Rules[0].Health, s.Rules[1].Health})
-				require.True(t, s.Outdated, "%+v", s)
+				require.True(t, s.outdated(), "%+v", s)
 
 				w.setBlockedExpr("")
-				require.False(t, stateAfter(2*time.Minute).Outdated)
+				require.False(t, stateAfter(2*time.Minute).outdated())
 			})
 		})
 	}
@@ -438,11 +535,11 @@ func TestStateIsOutdatedAfterRuleRecovers(t *testing.T) {
 		for end := time.Now().Add(time.Minute); time.Now().Before(end); w.sleep(10 * time.Millisecond) {
 			if s := m.ruler.Groups(testTenant)[0]; s.Rules[0].Health == "ok" && s.BehindSeconds > 30 {
 				seenOld = true
-				require.True(t, s.Outdated, "%+v", s)
+				require.True(t, s.outdated(), "%+v", s)
 			}
 		}
 		require.True(t, seenOld)
-		require.False(t, m.ruler.Groups(testTenant)[0].Outdated)
+		require.False(t, m.ruler.Groups(testTenant)[0].outdated())
 	})
 }
 
@@ -466,7 +563,7 @@ func TestOutdatedStateEndsIfEvaluationsOverlap(t *testing.T) {
 			w.sleep(time.Second)
 			s := m.ruler.Groups(testTenant)[0]
 			require.Less(t, s.BehindSeconds, 3*slowQueryTime.Seconds())
-			require.False(t, s.Outdated, "%+v", s)
+			require.False(t, s.outdated(), "%+v", s)
 		}
 	})
 }

@@ -62,7 +62,7 @@ func TestRecordingRulesWaitForLaggingClient(t *testing.T) {
 			require.NotEmpty(t, w.recordedAfter("client:samples", 10*time.Minute), "an instant query finds the series")
 			require.NotEmpty(t, w.recordedAfter("ALERTS", 13*time.Minute+30*time.Second), "alerting rules continue")
 			require.Empty(t, w.firingSpans("DuramenRulesNotEvaluated"))
-			require.False(t, m.ruler.Groups(testTenant)[0].Outdated)
+			require.False(t, m.ruler.Groups(testTenant)[0].outdated())
 		})
 	}
 }

@@ -263,7 +263,9 @@ func TestEncodedStateOmitsAlertsAboveTheLimit(t *testing.T) {
 		require.Less(t, len(text), 5000)
 		var states []GroupState
 		require.NoError(t, json.Unmarshal(text, &states))
-		require.True(t, states[0].AlertsOmitted)
+		require.Zero(t, states[0].AlertsCurrentUntil)
+		require.Contains(t, states[0].AlertsCause, "too large")
+		require.False(t, states[1].outdated())
 		require.Len(t, states[1].Rules[0].Alerts, 1)
 	})
 }

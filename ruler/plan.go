@@ -28,8 +28,6 @@ type scan struct {
 	wake time.Time
 	// unfinished is true if a task still has to run an evaluation before changeAt.
 	unfinished bool
-	// inputFails is true if a task waits for a rule that is failing.
-	inputFails bool
 	hold       hold
 	// clientLags is true if a recording rule waits for a lagging client.
 	clientLags bool
@@ -76,9 +74,6 @@ func (g *group) plan() (*evaluation, preparation, time.Time) {
 	g.cursor = 0
 	g.summarize()
 	g.hold, g.clientLags = s.hold, s.clientLags
-	if g.hold.reason != "" || s.inputFails {
-		g.delayedAt = now
-	}
 	if g.waitsForBacklog() {
 		g.suppressUntil = time.Time{}
 	} else if g.hold.reason != "" && now.Before(g.suppressUntil) {
@@ -145,7 +140,7 @@ func (g *group) runnableEvalTime(i int, s *scan) (evalTime time.Time, ok bool) {
 		}
 	}
 
-	blocked, retryNow := g.checkInputs(i, evalTime, s)
+	blocked, retryNow := g.checkInputs(i, evalTime)
 	if blocked {
 		return evalTime, false
 	}
@@ -247,7 +242,7 @@ func (g *group) nextEvalTime(t *task, s *scan) (evalTime, due time.Time) {
 //   - blocked: the rule must wait for an input.
 //   - retryNow: the rule is failing and should be retried now, because an input that is also
 //     failing has just been retried.
-func (g *group) checkInputs(i int, evalTime time.Time, s *scan) (blocked, retryNow bool) {
+func (g *group) checkInputs(i int, evalTime time.Time) (blocked, retryNow bool) {
 	t := g.tasks[i]
 	n := len(t.inputs)
 	if t.readsAll {
@@ -267,7 +262,6 @@ func (g *group) checkInputs(i int, evalTime time.Time, s *scan) (blocked, retryN
 		switch {
 		case j == i, next.After(evalTime), j > i && next.Equal(evalTime):
 		case !input.broken():
-			s.inputFails = s.inputFails || input.retry.failures > 0 || input.written().Before(input.done)
 			return true, false
 		// A healthy rule does not wait for an input that keeps failing.
 		case t.retry.failures == 0:
@@ -334,6 +328,10 @@ func (g *group) finish(e *evaluation, out outcome) {
 	g.throttling = g.throttling && !e.throttled
 	g.finishWrite(t, out, now)
 
+	if awaitsRestore(t.rule) {
+		t.currentUntil = time.Time{}
+	}
+
 	switch {
 	case e.writeOnly:
 	case out.retry != nil:
@@ -348,11 +346,11 @@ func (g *group) finish(e *evaluation, out outcome) {
 		t.results.series = nil
 		g.stopped = g.stopped || len(g.changes) == 0
 	default:
-		if t.retry.failures > 0 {
-			g.delayedAt = now
-		}
 		t.retry, t.timeouts, t.throttled = backoff{}, 0, false
-		t.done, t.evaluated, t.lateAtEdit = e.evalTime.Add(1), e.evalTime, false
+		t.done, t.evaluated = e.evalTime.Add(1), e.evalTime
+		if e.skip == nil && !awaitsRestore(t.rule) {
+			t.currentUntil = g.schedule.currentUntil(e.evalTime, g.created)
+		}
 		t.avgDuration += (min(out.took, 2*g.schedule.interval) - t.avgDuration) / 8
 		if out.succeeded {
 			t.outdatedAt = timecmp.Later(now, e.evalTime.Add(g.schedule.interval))

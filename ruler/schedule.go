@@ -18,6 +18,8 @@ const (
 	// minInterval is the shortest evaluation interval. It prevents a rule group from being
 	// evaluated continuously.
 	minInterval = time.Second
+	// toleratedLateness prevents warnings about outdated alerts after brief delays of groups with short intervals.
+	toleratedLateness = 15 * time.Second
 )
 
 // schedule defines the evaluation times of a rule group. The group is evaluated once per interval,
@@ -36,6 +38,19 @@ func (s schedule) last(t time.Time) time.Time {
 
 // first returns the earliest evaluation time that is not before t.
 func (s schedule) first(t time.Time) time.Time { return s.last(t.Add(s.interval - 1)) }
+
+// currentUntil returns the time up to which the alerts of the evaluation at evalTime count as current.
+// The next evaluation may be late by one interval or by toleratedLateness, whichever is longer.
+//
+// If the next evaluation was due before this ruler took over the group, it may not be late at all. The
+// previous owner may have reported its alerts, and older alerts would look like a new change.
+func (s schedule) currentUntil(evalTime, takenOver time.Time) time.Time {
+	next := s.first(evalTime.Add(1))
+	if next.Before(takenOver) {
+		return next
+	}
+	return next.Add(max(s.interval, toleratedLateness))
+}
 
 // oldest returns the time of the oldest missed evaluation that a rule group may still run. Older
 // evaluations are skipped. The slow argument marks a group that cannot keep up with its interval.

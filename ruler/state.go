@@ -46,14 +46,12 @@ type GroupState struct {
 	// LoadError is the reason why the newest version is not loaded. Rules is then empty or describes an
 	// older version.
 	LoadError string `json:"load_error,omitempty"`
-	// Outdated is true while an alerting rule has the state of an old evaluation, because a write outage, a slow or
-	// failing rule, a restart or a takeover has delayed the group.
-	Outdated bool `json:"outdated,omitempty"`
-	// Restoring is true after a restart or a takeover, until each rule has completed an evaluation or keeps failing.
-	// It is false for a group whose creation the ruler has just observed.
-	Restoring bool `json:"restoring,omitempty"`
-	// AlertsOmitted is true if some rules lack their alerts, because the response would be too large.
-	AlertsOmitted bool `json:"alerts_omitted,omitempty"`
+	// AlertsCurrentUntil is the time up to which the alerts in Rules count as current. It is normally
+	// in the future. It is zero if the alerts of a rule are unknown or omitted.
+	AlertsCurrentUntil time.Time `json:"alerts_current_until,omitzero"`
+	// AlertsCause explains why AlertsCurrentUntil is zero or has passed. It is only text for users, and
+	// may be empty.
+	AlertsCause string `json:"alerts_cause,omitempty"`
 	// Missed lists the most recent ranges of skipped evaluations, oldest first.
 	Missed         []Missed    `json:"missed,omitempty"`
 	LastEvaluation time.Time   `json:"last_evaluation,omitzero"`
@@ -88,11 +86,14 @@ type RuleState struct {
 }
 
 // These are the sizes of JSON objects in bytes, without their texts.
-const groupJSONBytes, ruleJSONBytes, alertJSONBytes = 370, 170, 190
+const groupJSONBytes, ruleJSONBytes, alertJSONBytes = 460, 170, 190
+
+// causeTooLarge is the GroupState.AlertsCause of a group whose alerts are omitted. groupJSONBytes covers it.
+const causeTooLarge = "the alerts are too large to list; query ALERTS"
 
 // JSONBytes estimates the size of the state as JSON, without its rules.
 func (s *GroupState) JSONBytes() int64 {
-	n := groupJSONBytes + rulememory.JSONBytes(s.Tenant, s.Namespace, s.Name, s.Waiting, s.LoadError)
+	n := groupJSONBytes + rulememory.JSONBytes(s.Tenant, s.Namespace, s.Name, s.Waiting, s.LoadError, s.AlertsCause)
 	for _, m := range s.Missed {
 		n += ruleJSONBytes + rulememory.JSONBytes(m.Reason)
 	}
@@ -135,7 +136,8 @@ func (r *Ruler) EncodeGroups(ctx context.Context, tenantID string, limit int64) 
 			if n := AlertsJSONBytes(rule.Alerts); n == 0 || size+n <= limit {
 				size += n
 			} else {
-				rule.Alerts, states[i].AlertsOmitted = nil, true
+				rule.Alerts = nil
+				states[i].AlertsCurrentUntil, states[i].AlertsCause = time.Time{}, causeTooLarge
 			}
 		}
 	}

@@ -59,8 +59,9 @@ type taskState struct {
 	// outdatedAt is when the evaluation after the last successful one was due.
 	outdatedAt  time.Time
 	avgDuration time.Duration // moving average of the evaluation duration
-	// lateAtEdit is true if the alerts were outdated when the group was edited, until the next complete evaluation.
-	lateAtEdit bool
+	// currentUntil is the time up to which the rule's alerts count as current. It is zero while the
+	// alerts are unknown.
+	currentUntil time.Time
 
 	busy   bool
 	cancel context.CancelFunc // cancels the running evaluation

@@ -70,5 +70,5 @@ func TestConcurrentRequestsShareAFetch(t *testing.T) {
 func TestAlertsWarnWhileAGroupIsLoading(t *testing.T) {
 	a := newAPI(&definitions{set: testSet()}, []ruler.GroupState{{Namespace: "team/a", Name: "alerts"}})
 	_, body := get(t, a, "alerts", nil)
-	require.Contains(t, body, "their state has not been restored yet")
+	require.Contains(t, body, "its alerts have not been restored yet")
 }

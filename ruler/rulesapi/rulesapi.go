@@ -11,7 +11,6 @@ import (
 	"cmp"
 	"context"
 	"net/http"
-	"slices"
 	"sync"
 	"time"
 
@@ -77,23 +76,18 @@ func success(data any, warnings []string) v1.Response {
 // alerts serves the alerts endpoint. It lists the tenant's pending and firing alerts.
 func (a *API) alerts(r *http.Request, tenantID string) (v1.Response, error) {
 	var warnings []string
-	active, unrestored := []*v1.Alert{}, false
+	active := []*v1.Alert{}
 	memory, err := a.withView(r.Context(), tenantID, func(v view, memory *responseMemory) error {
-		warnings = slices.Clone(v.warnings)
+		warnings = v.warnings
 		for i := range v.groups {
 			for _, rule := range v.groups[i].rules() {
 				active = append(active, rule.alerts()...)
-				unrestored = unrestored || v.groups[i].unrestored(rule, a.interval)
 			}
 		}
 		return memory.add(ruler.AlertsJSONBytes(active))
 	})
 	if err != nil {
 		return v1.Response{}, err
-	}
-	if unrestored {
-		warnings = append(warnings,
-			"alerts may be missing because their state has not been restored yet; /api/v1/rules shows any error")
 	}
 	return success(struct {
 		v1.AlertDiscovery
@@ -131,6 +125,8 @@ type groupProgress struct {
 	BehindSeconds   float64        `json:"behind_seconds"`
 	Waiting         string         `json:"waiting,omitempty"`
 	Missed          []ruler.Missed `json:"missed,omitempty"`
+	// AlertsCurrentUntil is the time up to which the group's alerts are current, or zero if they are unknown.
+	AlertsCurrentUntil time.Time `json:"alerts_current_until,omitzero"`
 	// EvaluationSeconds is how long the last evaluation took.
 	EvaluationSeconds float64 `json:"evaluation_seconds"`
 }

@@ -183,6 +183,8 @@ func (r retriever) states(t *testing.T, version uint64) (all []ruler.GroupState)
 			EvaluatedUpTo:  evalTime,
 			LastEvaluation: g.GetLastEvaluation(),
 			EvaluationTime: g.GetEvaluationTime().Seconds(),
+
+			AlertsCurrentUntil: time.Now().Add(time.Hour),
 		}
 		for _, rule := range g.Rules() {
 			state := ruler.RuleState{
@@ -398,7 +400,8 @@ func TestUnreachableRulers(t *testing.T) {
 	states := evaluated(t, set).states(t, set.Version)
 	found, warnings := discovered(t, newAPI(&definitions{set: set}, states[:2], "ruler-2", "ruler-3"))
 	require.Equal(t, []string{
-		"the state and alerts of some rules may be missing because these rulers did not respond: ruler-2, ruler-3",
+		`alerts may be missing or outdated in 2 of 4 rule groups, such as "records" in "team/a", ` +
+			"because these rulers did not respond: ruler-2, ruler-3",
 	}, warnings)
 	require.Len(t, found, 4)
 	require.Equal(t, "ok", found["alerts"][0]["health"])
@@ -421,7 +424,8 @@ func TestStateOfOlderVersion(t *testing.T) {
 	g.Rules = append([]rulefmt.Rule{{Alert: "job:up:sum", Expr: "new"}, {Alert: "Quiet", Expr: "quiet"}},
 		g.Rules[:3]...)
 	found, warnings := discovered(t, newAPI(&definitions{set: newer}, states))
-	require.Empty(t, warnings)
+	require.Len(t, warnings, 1)
+	require.Contains(t, warnings[0], "a rule has not been evaluated", "the edit adds an alerting rule")
 	var seen []string
 	for _, r := range found[g.Name] {
 		seen = append(seen, fmt.Sprint(r["name"], " ", r["health"], " ", r["state"]))
@@ -547,6 +551,7 @@ func TestGroups(t *testing.T) {
 	got := resp.Groups[1]
 	require.Equal(t, "ruler-1", got.Ruler)
 	require.Equal(t, evalTime, *got.EvaluatedUpTo)
+	require.True(t, states[1].AlertsCurrentUntil.Equal(got.AlertsCurrentUntil))
 	require.Equal(t, states[1].Missed, got.Missed)
 	require.InDelta(t, 90, got.BehindSeconds, 0)
 	require.InDelta(t, 60, got.IntervalSeconds, 0)
@@ -561,8 +566,9 @@ func TestWarnsAboutOutdatedAlerts(t *testing.T) {
 	set := testSet()
 	current := evaluated(t, set).states(t, set.Version)
 	outdated := current[1]
-	outdated.Ruler, outdated.Outdated, outdated.EvaluatedUpTo = "ruler-2", true, evalTime.Add(-time.Minute)
-	warning := fmt.Sprintf(`the alerts of the rule group \"%s\" in \"%s\" may be outdated`,
+	outdated.Ruler, outdated.EvaluatedUpTo = "ruler-2", evalTime.Add(-time.Minute)
+	outdated.AlertsCurrentUntil = time.Now().Add(-time.Second)
+	warning := fmt.Sprintf(`outdated in 1 of 4 rule groups, such as \"%s\" in \"%s\"`,
 		outdated.Name, outdated.Namespace)
 	moved := slices.Replace(slices.Clone(current), 1, 2, outdated)
 
@@ -581,54 +587,63 @@ func TestWarnsAboutUnownedGroups(t *testing.T) {
 	set := testSet()
 	_, warnings := discovered(t, newAPI(&definitions{set: set}, nil))
 	require.Len(t, warnings, 1)
-	require.Contains(t, warnings[0], `no ruler evaluates 4 of 4 rule groups, such as "late" in "team b"`)
+	require.Contains(t, warnings[0], `4 of 4 rule groups, such as "late" in "team b", because no ruler evaluates`)
 	for i := range set.Groups {
 		set.Groups[i].ChangedAt = time.Now().UnixMilli()
 	}
 	_, warnings = discovered(t, newAPI(&definitions{set: set}, nil))
-	require.Len(t, warnings, 1, "edited groups can have alerts")
-	for i := range set.Groups {
-		set.Groups[i].FirstVersion = true
-	}
-	_, warnings = discovered(t, newAPI(&definitions{set: set}, nil))
-	require.Empty(t, warnings, "new groups must not cause a warning")
+	require.Len(t, warnings, 1, "new and edited groups are no exception")
 }
 
-func TestOmittedAlertsCauseWarning(t *testing.T) {
+func TestOnlyTheTimeDecidesAboutAlertWarnings(t *testing.T) {
+	var (
+		past, future = time.Now().Add(-time.Second), time.Now().Add(time.Hour)
+		evaluated    = ruler.RuleState{Name: "A", Health: "ok", State: "inactive"}
+		unknown      = ruler.RuleState{Name: "A", Health: "unknown", State: "unknown"}
+		failed       = ruler.RuleState{Name: "A", Health: "err", State: "unknown"}
+		replaced     = ruler.RuleState{Name: "r", Health: "ok"} // from a version without the alerting rule
+	)
 	for name, c := range map[string]struct {
-		health, state string        // empty if no ruler evaluates the group
-		age           time.Duration // of the definition
-		restoring     bool
-		warns         bool
+		rule             ruler.RuleState
+		until            time.Time
+		cause, loadError string
+		want             string // empty if there must be no warning
 	}{
-		"failed restore":        {"err", "unknown", 0, false, true},
-		"pending restore":       {"unknown", "unknown", 24 * time.Hour, false, true},
-		"restart after an edit": {"unknown", "unknown", 0, true, true},
-		"pending edit":          {"unreported", "", time.Hour, false, true},
-		"recent edit":           {"unreported", "", 0, false, false},
-		"no ruler":              {"", "", 24 * time.Hour, false, true},
-		"new rule":              {"unknown", "unknown", 0, false, false},
-		"evaluated rule":        {"ok", "inactive", 24 * time.Hour, true, false},
+		"current":                  {rule: evaluated, until: future},
+		"current, with a cause":    {rule: evaluated, until: future, cause: "of a test"},
+		"edited, alerts inherited": {rule: unknown, until: future},
+		"late":                     {rule: evaluated, until: past, want: "the evaluation is late"},
+		"late, with a cause":       {rule: evaluated, until: past, cause: "of a test", want: "of a test"},
+		"omitted alerts":           {rule: evaluated, cause: "of their size", want: "of their size"},
+		"new rule or restart":      {rule: unknown, want: "a rule has not been evaluated"},
+		"failed restore":           {rule: failed, want: "a rule has not been evaluated"},
+		"pending edit":             {rule: replaced, until: future, want: "a rule has not been evaluated"},
+		"edit without memory":      {rule: replaced, until: future, loadError: "full", want: "full"},
 	} {
 		set := testSet()
 		set.Groups = set.Groups[:1]
 		g := &set.Groups[0]
-		g.Rules = g.Rules[:1]
-		g.Rules[0].Record, g.Rules[0].Alert = "", "A"
-		g.ChangedAt = time.Now().Add(-c.age).UnixMilli()
-		states := []ruler.GroupState{{
-			Namespace: g.Namespace, Name: g.Name, Version: set.Version, Restoring: c.restoring,
-			Rules: []ruler.RuleState{{Name: "A", Health: c.health, State: c.state}},
-		}}
-		switch c.health {
-		case "":
-			states = nil
-		case "unreported": // The ruler still evaluates a version without the rule.
-			states[0].Version, states[0].Rules = set.Version-1, []ruler.RuleState{{Name: "r", Health: "ok"}}
-		}
+		g.Rules[0].Record, g.Rules[0].Alert, g.ChangedAt = "", "A", time.Now().UnixMilli()
+		a := newAPI(&definitions{set: set}, []ruler.GroupState{{
+			Namespace: g.Namespace, Name: g.Name, Version: set.Version - 1, Rules: []ruler.RuleState{c.rule},
+			AlertsCurrentUntil: c.until, AlertsCause: c.cause, LoadError: c.loadError,
+		}})
 
-		status, body := get(t, newAPI(&definitions{set: set}, states), "alerts", nil)
-		require.Equal(t, http.StatusOK, status, body)
-		require.Equal(t, c.warns, strings.Contains(body, "may be missing"), "%s: %s", name, body)
+		for _, path := range []string{"rules", "alerts"} {
+			status, body := get(t, a, path, nil)
+			require.Equal(t, http.StatusOK, status, body)
+			require.Equal(t, c.want != "", strings.Contains(body, "may be missing"), "%s: %s", name, body)
+			require.Equal(t, c.want != "", strings.Contains(body, "because "+c.want), "%s: %s", name, body)
+		}
 	}
+}
+
+func TestAlertWarningsAreLimited(t *testing.T) {
+	var v view
+	for i := range 100 {
+		v.groups = append(v.groups, group{state: &ruler.GroupState{AlertsCause: fmt.Sprint("cause ", i/2)}})
+	}
+	warnings := v.alertWarnings(time.Now())
+	require.Len(t, warnings, maxAlertWarnings)
+	require.Regexp(t, "in 2 of 100 rule groups.*cause 1$", warnings[1])
 }

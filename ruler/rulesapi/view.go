@@ -39,12 +39,15 @@ type group struct {
 type rule struct {
 	definition   *rulefmt.Rule
 	state        *ruler.RuleState
-	stateCurrent bool // true if the state belongs to this version of the definition
+	stateCurrent bool   // true if the state belongs to this version of the definition
+	loadError    string // why the ruler has not loaded the definition, or empty
 }
 
 // view fetches the tenant's rule definitions and evaluation states, and joins them. It returns an
 // error only if neither is available. Partial failures become warnings.
 func (a *API) view(ctx context.Context, tenantID string) (v view, err error) {
+	now := time.Now() // A slow ruler must not make the states of the other rulers look old.
+
 	// Fetch the state first, so that the definitions are not older than the state, unless they are lost.
 	state := a.fetchStates(ctx, tenantID)
 	set, err := a.definitions.Get(ctx, tenantID)
@@ -77,51 +80,62 @@ func (a *API) view(ctx context.Context, tenantID string) (v view, err error) {
 			break
 		}
 	}
-	if slices.ContainsFunc(state.Groups, func(s ruler.GroupState) bool { return s.AlertsOmitted }) {
-		v.warnings = append(v.warnings, "some alerts are missing because they are too large to list; query ALERTS")
-	}
-	if i := slices.IndexFunc(v.groups, func(g group) bool { return g.state != nil && g.state.Outdated }); i >= 0 {
-		v.warnings = append(v.warnings, fmt.Sprintf(
-			"the alerts of the rule group %q in %q may be outdated, because a write outage, a slow or failing "+
-				"rule, a restart or a takeover has delayed it; other groups can be affected too; see "+
-				"/api/v1/rule_groups",
-			v.groups[i].name, v.groups[i].namespace))
-	}
 
-	// An unreachable ruler is harmless only if the definitions list all groups and other rulers have reported them.
-	// A tenant without any version of its rules may have lost them, and that ruler may have the only copy.
-	allReported := set != nil && set.Version > 0 && undefined < 0 && !state.RulesLost &&
-		!slices.ContainsFunc(v.groups, func(g group) bool { return g.state == nil })
-	switch unowned := unevaluated(v.groups); {
-	case len(v.unreachable) > 0 && !allReported:
-		v.warnings = append(v.warnings,
-			"the state and alerts of some rules may be missing because these rulers did not respond: "+
-				strings.Join(v.unreachable, ", "))
-	case len(unowned) > 0:
-		v.warnings = append(v.warnings,
-			fmt.Sprintf("no ruler evaluates %d of %d rule groups, such as %q in %q, so alerts may be missing; if a "+
-				"ruler has stopped, the remaining rulers take over within a few minutes; otherwise check that at "+
-				"least one process runs the ruler target",
-				len(unowned), len(v.groups), unowned[0].name, unowned[0].namespace))
+	// A tenant without any version of its rules may have lost them, and an unreachable ruler may have the only copy.
+	allDefined := set != nil && set.Version > 0 && undefined < 0 && !state.RulesLost
+	if len(v.unreachable) > 0 && !allDefined {
+		v.warnings = append(v.warnings, "rules and alerts may be missing because "+v.missingStateCause())
 	}
+	v.warnings = append(v.warnings, v.alertWarnings(now)...)
 	return v, nil
 }
 
-// startGracePeriod is how long the API waits for a ruler to pick up a new rule group.
-// After that, the API warns that no ruler is evaluating the group.
-const startGracePeriod = 15 * time.Second
+// maxAlertWarnings limits the result of alertWarnings, because each group can have its own cause.
+const maxAlertWarnings = 5
 
-// unevaluated returns the rule groups that no ruler claims to be evaluating. It omits groups that were
-// created within the last startGracePeriod, because a ruler may not have started them yet.
-func unevaluated(groups []group) (unowned []group) {
-	for _, g := range groups {
-		recent := g.definition != nil && g.definition.FirstVersion &&
-			time.Since(time.UnixMilli(g.definition.ChangedAt)) <= startGracePeriod
-		if g.state == nil && !recent {
-			unowned = append(unowned, g)
+// alertWarnings returns warnings about the groups whose alerts are not current at now, one for each
+// cause. Only the time decides whether a group is affected, so an unknown cause also leads to a warning.
+func (v *view) alertWarnings(now time.Time) (warnings []string) {
+	var causes []string
+	affected, missingState := map[string][]*group{}, v.missingStateCause()
+	for i := range v.groups {
+		g := &v.groups[i]
+		until := g.alertsCurrentUntil()
+		if !now.After(until) {
+			continue
 		}
+
+		cause := "the evaluation is late; see /api/v1/rule_groups"
+		switch {
+		case g.state == nil:
+			cause = missingState
+		case g.state.AlertsCause != "":
+			cause = g.state.AlertsCause
+		case until.IsZero():
+			cause = cmp.Or(g.state.LoadError, "a rule has not been evaluated, or its alerts have not been restored yet")
+		}
+		if affected[cause] == nil {
+			causes = append(causes, cause)
+		}
+		affected[cause] = append(affected[cause], g)
 	}
-	return unowned
+
+	for _, cause := range causes[:min(len(causes), maxAlertWarnings)] {
+		groups := affected[cause]
+		warnings = append(warnings, fmt.Sprintf(
+			"alerts may be missing or outdated in %d of %d rule groups, such as %q in %q, because %s",
+			len(groups), len(v.groups), groups[0].name, groups[0].namespace, cause))
+	}
+	return warnings
+}
+
+// missingStateCause returns the likely reason why no ruler has reported a group.
+func (v *view) missingStateCause() string {
+	if len(v.unreachable) > 0 {
+		return "these rulers did not respond: " + strings.Join(v.unreachable, ", ")
+	}
+	return "no ruler evaluates them; rulers load a new group within a minute, and take over from a stopped ruler " +
+		"within a few minutes; otherwise check that at least one process runs the ruler target"
 }
 
 // join pairs each rule group definition in the "set" argument with the evaluation state that the
@@ -198,9 +212,8 @@ func (g *group) rules() []rule {
 		} else if k := (key{r.name(), r.alerting()}); len(unmatched[k]) > 0 {
 			r.state, unmatched[k] = unmatched[k][0], unmatched[k][1:]
 		}
-		if g.state != nil && g.state.LoadError != "" {
-			r.state = new(*r.stateOrUnknown())
-			r.state.Health, r.state.LastError = string(rules.HealthBad), g.state.LoadError
+		if g.state != nil {
+			r.loadError = g.state.LoadError
 		}
 	}
 	return all
@@ -221,24 +234,23 @@ func (r rule) alerting() bool {
 }
 
 // stateOrUnknown returns the rule's evaluation state. If no ruler reported the rule, it returns a
-// state with unknown health.
+// state with unknown health. A load error replaces the health.
 func (r rule) stateOrUnknown() *ruler.RuleState {
-	return cmp.Or(r.state, &ruler.RuleState{Health: string(rules.HealthUnknown), State: rules.StateUnknown.String()})
+	state := cmp.Or(r.state, &ruler.RuleState{Health: string(rules.HealthUnknown), State: rules.StateUnknown.String()})
+	if r.loadError != "" {
+		state = new(*state)
+		state.Health, state.LastError = string(rules.HealthBad), r.loadError
+	}
+	return state
 }
 
-// unrestored reports whether the ruler omits the alerts of r because their restore has failed or is pending. The
-// "interval" argument is used if the group sets no evaluation interval.
-func (g *group) unrestored(r rule, interval time.Duration) bool {
-	loading := g.state != nil && r.state == nil && r.alerting()
-	if !loading && (r.state == nil || r.state.State != rules.StateUnknown.String()) {
-		return false
+// alertsCurrentUntil returns the time up to which the group's alerts are current. It returns the zero
+// time unless a ruler has reported the group with all alerting rules of its definition.
+func (g *group) alertsCurrentUntil() time.Time {
+	if g.state == nil || slices.ContainsFunc(g.rules(), func(r rule) bool { return r.state == nil && r.alerting() }) {
+		return time.Time{}
 	}
-	if r.stateOrUnknown().Health == string(rules.HealthBad) || g.definition == nil || g.state.Restoring {
-		return true
-	}
-	// A new rule also has an unknown state until its first evaluation, but it has no alerts to restore.
-	firstEvaluation := startGracePeriod + cmp.Or(time.Duration(g.definition.Interval), interval)
-	return time.Since(time.UnixMilli(g.definition.ChangedAt)) > firstEvaluation
+	return g.state.AlertsCurrentUntil
 }
 
 // alerts returns the rule's active alerts. The result is never nil.
@@ -255,10 +267,10 @@ func (g *group) labels(r rule) labels.Labels {
 // progress summarizes the state of a rule group, such as how far its evaluation lags and how many
 // rules fail. The "interval" argument is used if the group sets no evaluation interval.
 func (g *group) progress(interval time.Duration) groupProgress {
-	p := groupProgress{Namespace: g.namespace, Name: g.name}
+	p := groupProgress{Namespace: g.namespace, Name: g.name, AlertsCurrentUntil: g.alertsCurrentUntil()}
 	for _, r := range g.rules() {
 		p.Rules++
-		if r.state != nil && r.state.Health == string(rules.HealthBad) {
+		if r.stateOrUnknown().Health == string(rules.HealthBad) {
 			p.Failing++
 		}
 	}

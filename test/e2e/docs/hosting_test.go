@@ -47,8 +47,9 @@ func TestHostTwoTeams(t *testing.T) {
 	processtest.Start(t, spec)
 
 	require.Contains(t, s.step("15s", "1s", "5s", "0s", "https://chat.example.net", webhook.URL), ": sent")
-	s.repeatStepUntil("checkout is down.")
+	// "duramenctl alerts" fails until the first evaluation, so the notification must come first.
 	poll.Until(t, notified.Load, time.Minute, 100*time.Millisecond)
+	s.repeatStepUntil("checkout is down.")
 	require.Contains(t, s.failingStep(1), `credential "shop-team" does not cover tenant "search"`)
 	require.Regexp(t, `shop +active .* 500000 `, s.step())
 }
