@@ -199,32 +199,3 @@ func (r *Ruler) updateGauges(now time.Time) {
 	r.metrics.waiting.Set(float64(waiting))
 	r.metrics.behind.Set(second.Seconds())
 }
-
-// lag returns how far the rule group's evaluation is behind schedule. The second result reports
-// whether evaluation is paused because of a write outage or a lagging client.
-func (g *group) lag(now time.Time) (_ time.Duration, held bool) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if g.definition.deleted {
-		return 0, false
-	}
-	return max(0, now.Sub(g.schedule.first(g.done))), g.hold.reason != "" || g.clientLags
-}
-
-// upTo returns the time up to which the rule group has been evaluated, capped at the "limit"
-// argument. All earlier evaluations have finished, and their results were stored or dropped. Rules
-// that keep failing are ignored, so that they cannot stop this time from advancing.
-func (g *group) upTo(limit time.Time) time.Time {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if g.definition.deleted {
-		return limit
-	}
-	upTo := g.done
-	for _, t := range g.tasks {
-		if !t.broken() {
-			upTo = timecmp.Earlier(upTo, t.written())
-		}
-	}
-	return timecmp.Earlier(limit, g.schedule.first(upTo))
-}

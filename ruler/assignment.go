@@ -184,7 +184,7 @@ func (r *Ruler) syncGroups(ctx context.Context) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	peersUpTo := r.cluster.EvaluatedUpTo()
-	done := r.announced.takeoverStart(peersUpTo)
+	from := takeover{done: r.announced.takeoverStart(peersUpTo), notBefore: created, alone: peersUpTo.IsZero()}
 
 	seen := make(map[string]bool, len(r.groups))
 	for tenantID, known := range r.rules {
@@ -198,7 +198,7 @@ func (r *Ruler) syncGroups(ctx context.Context) {
 				continue
 			}
 			if def := newDefinition(known, i, r.now()); g == nil || !g.change(def) {
-				g = newGroup(r.deps, tenantID, def, done, created, peersUpTo.IsZero())
+				g = newGroup(r.deps, tenantID, def, from)
 				r.groups[key] = g
 				r.wg.Add(1)
 				g.start(ctx, r.wg.Done)

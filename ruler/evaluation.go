@@ -43,14 +43,15 @@ var errIncomplete = errors.New("the rule was evaluated with incomplete data")
 // group's lock.
 type evaluation struct {
 	*deps
+	attempt
 
-	tenant   string
-	sources  []string // the tenants that queries read; empty for the rule's own tenant
-	group    *rules.Group
-	guard    *templates.Guard
-	task     *task // The evaluation may only access task.rule and task.results.
-	evalTime time.Time
-	offset   time.Duration
+	tenant  string
+	sources []string // the tenants that queries read; empty for the rule's own tenant
+	group   *rules.Group
+	guard   *templates.Guard
+	rule    rules.Rule // nil if the evaluation only writes stale markers
+	results *results
+	offset  time.Duration
 
 	accounts   *memaccount.Accounts
 	scratch    rulememory.Scratch
@@ -62,38 +63,32 @@ type evaluation struct {
 	// skip is the error with which the evaluation fails without running the rule, or nil.
 	skip error
 
-	// writeOnly is true if the attempt only retries the write of buffered results, without
-	// evaluating the rule.
-	writeOnly bool
-	// deferWrite is true if writes are backing off. The results of an alerting rule are then only
-	// buffered.
-	deferWrite bool
-	// oldest is the earliest evaluation time whose buffered results are kept for a retry.
-	oldest time.Time
-	// suppressNotify is true if no notifications must be sent, because the evaluation is a replay
-	// after a takeover.
-	suppressNotify bool
-	// repeated is true if a previous owner or an earlier attempt may already have stored the
-	// results.
-	repeated  bool
-	throttled bool
-
 	// gap is a warning that samples may be missing, or empty. It comes from the rule's expression, from a query in
 	// a template, or from the stored state of the alerts.
 	gap string
 }
 
-// outcome describes how one attempt to evaluate a rule ended.
-type outcome struct {
-	// retry is non-nil if the evaluation must be retried. It is the cause of the failure.
-	retry error
-	// succeeded is true if the rule produced a result.
-	succeeded bool
-	// writeFailed is true if results.unwritten could not be written.
-	writeFailed bool
-	// dropped is the number of earlier evaluations whose buffered results were dropped.
-	dropped int
-	took    time.Duration
+// results holds the data that a rule keeps from its earlier evaluations: the series that it last
+// wrote, the samples that still have to be written, and the charges for their memory.
+type results struct {
+	series []labels.Labels // series of the last evaluation, which get stale markers when they disappear
+	// unwritten buffers the ALERTS and ALERTS_FOR_STATE samples whose write failed, oldest first.
+	// The evaluation itself is not repeated, because that would delay alerts, and would corrupt
+	// their state once later evaluations have run.
+	unwritten []batch
+	// alertSeries holds the sorted hashes of the series that an alerting rule's expression last returned.
+	alertSeries []uint64
+
+	seriesBytes int64 // the reservation of the evaluation that produced series
+	peakAlerts  int
+	// kept covers the series and the alerts, and buffered covers the unwritten samples.
+	kept, buffered, lastError memaccount.Charge
+}
+
+// batch holds the samples of one evaluation.
+type batch struct {
+	evalTime time.Time
+	samples  promql.Vector
 }
 
 // run evaluates the rule, sends its alerts, writes its results and sets its health.
@@ -111,18 +106,18 @@ func (e *evaluation) run(ctx context.Context) (out outcome) {
 	if err = cmp.Or(err, e.denied); errors.Is(err, memaccount.ErrExhausted) {
 		e.metrics.denied.Inc()
 	}
-	if err != nil && e.task.rule != nil {
+	if err != nil && e.rule != nil {
 		e.recordFailure(err)
 	}
 	if e.gap != "" && out.succeeded {
 		e.metrics.incomplete.Inc()
 		err = cmp.Or(err, fmt.Errorf("%w: %s", errIncomplete, e.gap))
 	}
-	if truncation := e.guard.Truncation(e.task.index); err == nil && truncation != nil {
+	if truncation := e.guard.Truncation(e.index); err == nil && truncation != nil {
 		err = fmt.Errorf("%w: labels or annotations were dropped: %w", errIncomplete, truncation)
 	}
 	out.took = e.now().Sub(start)
-	if rule := e.task.rule; rule != nil {
+	if rule := e.rule; rule != nil {
 		health := rules.HealthGood
 		if err != nil {
 			health = rules.HealthBad
@@ -138,7 +133,7 @@ func (e *evaluation) run(ctx context.Context) (out outcome) {
 // evaluateAndWrite evaluates the rule, sends its alerts and writes its results. It records the
 // outcome in out, and returns the error to report as the rule's last error.
 func (e *evaluation) evaluateAndWrite(ctx context.Context, out *outcome) error {
-	alerting, _ := e.task.rule.(*rules.AlertingRule)
+	alerting, _ := e.rule.(*rules.AlertingRule)
 	samples, err := e.evaluate(ctx, e.evalTime)
 	if err == nil && alerting != nil && !alerting.Restored() {
 		samples, err = e.restore(ctx, alerting)
@@ -151,7 +146,7 @@ func (e *evaluation) evaluateAndWrite(ctx context.Context, out *outcome) error {
 	}
 	out.succeeded = true
 
-	state := &e.task.results
+	state := e.results
 	samples, series := withStaleMarkers(samples, state.series, e.evalTime.Add(-e.offset))
 	if alerting == nil {
 		if err = e.write(ctx, samples); errkind.Of(err).Retry() {
@@ -175,7 +170,7 @@ func (e *evaluation) evaluateAndWrite(ctx context.Context, out *outcome) error {
 // evaluate evaluates the rule at evalTime. For an alerting rule, this also updates the state of its
 // alerts.
 func (e *evaluation) evaluate(ctx context.Context, evalTime time.Time) (promql.Vector, error) {
-	if e.task.rule == nil {
+	if e.rule == nil {
 		return nil, nil
 	}
 	if e.skip != nil {
@@ -193,13 +188,13 @@ func (e *evaluation) evaluate(ctx context.Context, evalTime time.Time) (promql.V
 		queried = err == nil
 		return input, err
 	})
-	rule, ok := e.task.rule.(*rules.AlertingRule)
+	rule, ok := e.rule.(*rules.AlertingRule)
 	if !ok {
 		return samples, err
 	}
 
 	// Drop all new series if they do not fit. A part of them would leave no memory for the other rules.
-	state := &e.task.results
+	state := e.results
 	if queried && errors.Is(err, memaccount.ErrExhausted) {
 		existing, readErr := e.existingAlertKeys(ctx, rule)
 		if readErr != nil {
@@ -236,17 +231,17 @@ func (e *evaluation) evaluateWith(
 			return nil, err
 		}
 		e.inputBytes = vectorBytes(result)
-		if _, ok := e.task.rule.(*rules.RecordingRule); ok {
+		if _, ok := e.rule.(*rules.RecordingRule); ok {
 			return result, e.admitSeries(result)
 		}
 		return result, nil
 	}
-	samples, err := e.task.rule.Eval(ctx, e.offset, evalTime, e.guard.Query(e.task.index, query, e), e.externalURL(),
+	samples, err := e.rule.Eval(ctx, e.offset, evalTime, e.guard.Query(e.index, query, e), e.externalURL(),
 		e.group.Limit())
 	if errors.Is(err, rules.ErrDuplicateAlertLabelSet) {
 		err = cmp.Or(ctx.Err(), err) // See templates.Guard.Query.
 	}
-	if rule, ok := e.task.rule.(*rules.AlertingRule); ok {
+	if rule, ok := e.rule.(*rules.AlertingRule); ok {
 		templates.RemoveStubs(rule, samples)
 	}
 	return samples, err
@@ -263,7 +258,7 @@ func (e *evaluation) query(ctx context.Context, expr string, at time.Time) (prom
 
 	ctx, cancel := context.WithTimeout(ctx, e.queryTimeout())
 	defer cancel()
-	_, records := e.task.rule.(*rules.RecordingRule)
+	_, records := e.rule.(*rules.RecordingRule)
 	if records {
 		ctx = delta.WithRecording(ctx)
 	}
@@ -325,7 +320,7 @@ func (e *evaluation) notify(rule *rules.AlertingRule) {
 // the write fails with a retryable error, the samples stay buffered for the next attempt. Samples
 // that are too old, or that do not fit into the tenant's account, are dropped.
 func (e *evaluation) writeAlertState(ctx context.Context, out *outcome) (err error) {
-	state := &e.task.results
+	state := e.results
 	switch {
 	case len(state.unwritten) == 0:
 		return nil

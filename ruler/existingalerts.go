@@ -58,7 +58,7 @@ func (e *evaluation) withoutNewAlerts(
 ) promql.Vector {
 	keyOf := alertKeyFunc(rule)
 	known := func(s promql.Sample) bool {
-		_, found := slices.BinarySearch(e.task.results.alertSeries, s.Metric.Hash())
+		_, found := slices.BinarySearch(e.results.alertSeries, s.Metric.Hash())
 		return found
 	}
 	for _, s := range input {

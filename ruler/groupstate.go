@@ -18,63 +18,75 @@ import (
 func (g *group) state(now time.Time) (GroupState, bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+	l, s := &g.loader, &g.scheduler
 	state := GroupState{
 		Tenant:         g.tenant,
-		Namespace:      g.definition.Namespace,
-		Name:           g.definition.Name,
-		Version:        g.definition.version,
-		EvaluatedUpTo:  g.evaluated,
-		BehindSeconds:  max(0, now.Sub(g.schedule.first(g.done)).Seconds()),
-		Missed:         slices.Clone(g.missed),
-		LastEvaluation: g.lastStarted,
-		EvaluationTime: g.lastTook.Seconds(),
-		Waiting:        g.hold.reason,
+		Namespace:      l.definition.Namespace,
+		Name:           l.definition.Name,
+		Version:        l.definition.version,
+		EvaluatedUpTo:  s.evaluated,
+		BehindSeconds:  s.behind(now).Seconds(),
+		Missed:         slices.Clone(s.missed),
+		LastEvaluation: s.lastStarted,
+		EvaluationTime: s.lastTook.Seconds(),
+		Waiting:        s.hold.reason,
 	}
-	if g.denied != nil {
-		state.LoadError = g.denied.err.Error()
+	if l.denied != nil {
+		state.LoadError = l.denied.err.Error()
 	}
-	for _, t := range g.tasks {
+	for _, r := range l.rules {
 		switch {
-		case t.shown != nil:
-			state.Rules = append(state.Rules, *t.shown)
-		case t.rule != nil:
-			state.Rules = append(state.Rules, ruleState(t.rule))
+		case r.shown != nil:
+			state.Rules = append(state.Rules, *r.shown)
+		case r.rule != nil:
+			state.Rules = append(state.Rules, ruleState(r.rule))
 		}
 	}
-	if state.AlertsCurrentUntil = g.alertsCurrentUntil(now); now.After(state.AlertsCurrentUntil) {
+	if !l.blank {
+		state.AlertsCurrentUntil = s.alertsCurrentUntil(now)
+	}
+	if now.After(state.AlertsCurrentUntil) {
 		state.AlertsCause = g.delayCause()
 	}
-	return state, !g.definition.deleted
-}
-
-// alertsCurrentUntil returns the earliest taskState.currentUntil of the group's alerting rules. The
-// caller must hold g.mu.
-func (g *group) alertsCurrentUntil(now time.Time) time.Time {
-	if g.blank {
-		return time.Time{}
-	}
-	until := g.schedule.currentUntil(now, g.created) // for a group without alerting rules
-	for _, t := range g.tasks {
-		if _, alerting := t.rule.(*rules.AlertingRule); alerting {
-			until = timecmp.Earlier(until, t.currentUntil)
-		}
-	}
-	return until
+	return state, !s.deleted()
 }
 
 // delayCause returns the likely reason why the group's alerts are not current, or "" if no reason is
 // known. The caller must hold g.mu.
 func (g *group) delayCause() string {
-	switch skip := g.skipReason(); {
+	switch skip := g.loader.skipReason(); {
 	case skip != nil:
 		return skip.Error()
-	case g.denied != nil:
-		return g.denied.err.Error()
-	case g.hold.reason == "" && g.reason != "":
-		return fmt.Sprintf("a rule fails: %.200s", g.reason)
+	case g.loader.denied != nil:
+		return g.loader.denied.err.Error()
+	case g.scheduler.hold.reason == "" && g.scheduler.reason != "":
+		return fmt.Sprintf("a rule fails: %.200s", g.scheduler.reason)
 	default:
-		return g.hold.reason
+		return g.scheduler.hold.reason
 	}
+}
+
+// lag returns how far the rule group's evaluation is behind schedule. The second result reports
+// whether evaluation is paused because of a write outage or a lagging client.
+func (g *group) lag(now time.Time) (_ time.Duration, held bool) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	s := &g.scheduler
+	if s.deleted() {
+		return 0, false
+	}
+	return s.behind(now), s.hold.reason != "" || s.clientLags
+}
+
+// upTo returns the time up to which the rule group has been evaluated, capped at the "limit"
+// argument. See scheduler.writtenUpTo.
+func (g *group) upTo(limit time.Time) time.Time {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.scheduler.deleted() {
+		return limit
+	}
+	return timecmp.Earlier(limit, g.scheduler.writtenUpTo())
 }
 
 // ruleState returns a snapshot of a rule's health and, for an alerting rule, of its active alerts.

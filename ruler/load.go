@@ -47,111 +47,126 @@ func newDefinition(all *tenantRules, i int, now time.Time) definition {
 
 // loadedRules is the part of a group that is derived from its definition.
 type loadedRules struct {
-	accounts       *memaccount.Accounts // nil for the built-in alerts
-	rules          *rules.Group
+	accounts *memaccount.Accounts // nil for the built-in alerts
+	group    *rules.Group
+	// rules has one entry per rule, and a last entry without a rule for the series of removed rules.
+	rules []*loadedRule
+	// specs has one entry per rule, until loader.install passes it on.
+	specs          []taskSpec
 	sources        []string // the sorted source tenants
 	guard          *templates.Guard
-	schedule       schedule
-	tasks          []*task
 	externalLabels labels.Labels
 	fingerprint    uint64
-	unloaded       error // the skipReason at the time of loading; if non-nil, rules is only an outline
+	unloaded       error // the skipReason at the time of loading; if non-nil, group is only an outline
 	blank          bool  // true if no definition has been loaded yet
 }
 
+// loadedRule holds one rule and the data of its evaluations. The group's mutex guards all fields, but
+// results belongs to the evaluation while one is running.
+type loadedRule struct {
+	rule rules.Rule // nil for the entry that only gets stale markers
+	// inputGroups are the keys of the other groups whose results the rule reads. They are only
+	// computed after a write outage.
+	inputGroups []string
+	results     results
+
+	cancel context.CancelFunc // cancels the running evaluation; nil if there is none
+	// shown is the state that the API reports during an evaluation. An evaluation changes the
+	// alerts and the health in several steps, and the states between these steps are inconsistent.
+	shown *RuleState
+}
+
 // blankRules returns the schedule of def without its rules.
-func (g *group) blankRules(def definition) loadedRules {
-	l := g.build(def, rulefmt.RuleGroup{Name: def.Name, Interval: def.Interval, QueryOffset: def.QueryOffset}, nil)
-	l.blank = true
-	return l
+func (l *loader) blankRules(def definition) loadedRules {
+	loaded := l.build(def, rulefmt.RuleGroup{Name: def.Name, Interval: def.Interval, QueryOffset: def.QueryOffset}, nil)
+	loaded.blank = true
+	return loaded
 }
 
 // load builds the group's recording and alerting rules from def. The new rules have no evaluation
 // history. An invalid PromQL expression does not prevent loading; only the affected rule fails,
-// when it is evaluated. load fails only if ctx is canceled. The caller must not hold g.mu.
-func (g *group) load(ctx context.Context, def definition) (l loadedRules, _ error) {
+// when it is evaluated. load fails only if ctx is canceled. The caller must not hold l.mu.
+func (l *loader) load(ctx context.Context, def definition) (loaded loadedRules, _ error) {
 	if len(def.Rules) == 0 { // A deletion must not wait for the tenant's other groups.
-		return g.build(def, def.RuleGroup, nil), nil
+		return l.build(def, def.RuleGroup, nil), nil
 	}
-	release, err := g.loadLimiter.Acquire(ctx, admission.Request{Tenant: g.tenant})
+	release, err := l.loadLimiter.Acquire(ctx, admission.Request{Tenant: l.tenant})
 	if err != nil {
-		return l, err
+		return loaded, err
 	}
 	defer release()
 
-	work := crashloop.Work{Tenant: g.tenant, Group: fingerprint(def.Group), Rule: crashloop.Loading}
-	if skip := g.skipReasonOf(work.Group); skip != nil {
-		l = g.build(def, outline(def.RuleGroup), nil)
-		l.fingerprint, l.unloaded = work.Group, skip
-		for _, rule := range l.rules.Rules() {
+	work := crashloop.Work{Tenant: l.tenant, Group: fingerprint(def.Group), Rule: crashloop.Loading}
+	if skip := l.skipReasonOf(work.Group); skip != nil {
+		loaded = l.build(def, outline(def.RuleGroup), nil)
+		loaded.fingerprint, loaded.unloaded = work.Group, skip
+		for _, rule := range loaded.group.Rules() {
 			rule.SetHealth(rules.HealthBad)
 			rule.SetLastError(skip)
 		}
-		return l, nil
+		return loaded, nil
 	}
 
-	endIsolation, err := g.crashes.Admit(ctx, &work)
+	endIsolation, err := l.crashes.Admit(ctx, &work)
 	if err != nil {
-		return l, err
+		return loaded, err
 	}
 	defer endIsolation()
-	g.track(work, func() bool {
-		l = g.build(def, def.RuleGroup, g.analyze(ctx, &def.RuleGroup))
+	l.track(work, func() bool {
+		loaded = l.build(def, def.RuleGroup, l.analyze(ctx, &def.RuleGroup))
 		return ctx.Err() == nil
 	})
-	l.fingerprint = work.Group
-	return l, ctx.Err()
+	loaded.fingerprint = work.Group
+	return loaded, ctx.Err()
 }
 
-// build creates the rules, the tasks and the schedule for spec, which is a part of def. analyses is nil or has
-// one entry per rule.
-func (g *group) build(def definition, spec rulefmt.RuleGroup, analyses []analysis) loadedRules {
-	l := loadedRules{
-		accounts: g.accountsOf(def), sources: def.Sources(), externalLabels: g.limits.ExternalLabels(g.tenant),
+// build creates the rules for spec, which is a part of def. analyses is nil or has one entry per rule.
+func (l *loader) build(def definition, spec rulefmt.RuleGroup, analyses []analysis) loadedRules {
+	loaded := loadedRules{
+		accounts: l.accountsOf(def), sources: def.Sources(), externalLabels: l.limits.ExternalLabels(l.tenant),
 	}
-	queryOffset := func() time.Duration { return g.limits.RuleQueryOffset(g.tenant) }
+	queryOffset := func() time.Duration { return l.limits.RuleQueryOffset(l.tenant) }
 	guard, group := templates.New(spec, templates.Options{
-		ExternalURL: g.externalURL(), ExternalLabels: l.externalLabels, QueryOffset: queryOffset,
-		MaxAlerts: func() int { return g.limits.MaxAlertsPerRule(g.tenant) },
+		ExternalURL: l.externalURL(), ExternalLabels: loaded.externalLabels, QueryOffset: queryOffset,
+		MaxAlerts: func() int { return l.limits.MaxAlertsPerRule(l.tenant) },
 	})
 
-	loaded := make([]rules.Rule, len(group.Rules))
-	l.tasks = make([]*task, len(group.Rules))
+	all := make([]rules.Rule, len(group.Rules))
+	loaded.specs = make([]taskSpec, len(group.Rules))
+	loaded.rules = make([]*loadedRule, len(group.Rules)+1)
+	for i := range loaded.rules {
+		loaded.rules[i] = &loadedRule{results: newResults(loaded.accounts, l.tenant)}
+	}
 	for i, rule := range group.Rules {
-		t, expr := l.newTask(g.tenant, i), exprText(rule.Expr)
+		t, expr := &loaded.specs[i], exprText(rule.Expr)
 		if analyses != nil {
 			t.inputs, t.readsAll, expr = analyses[i].inputs, analyses[i].readsAll, exprText(analyses[i].expr)
 		}
 		if rule.Alert == "" {
-			t.rule = rules.NewRecordingRule(rule.Record, expr, rules.FromMaps(group.Labels, rule.Labels))
+			t.kind = recordingTask
+			all[i] = rules.NewRecordingRule(rule.Record, expr, rules.FromMaps(group.Labels, rule.Labels))
 		} else {
 			lset := labels.FromMap(rule.Labels) // The group's labels would bypass the guard.
-			t.rule = rules.NewAlertingRule(rule.Alert, expr, time.Duration(rule.For), time.Duration(rule.KeepFiringFor),
-				lset, labels.FromMap(rule.Annotations), l.externalLabels, g.externalURL().String(), true, g.libraryLog)
+			t.kind = alertingTask
+			all[i] = rules.NewAlertingRule(rule.Alert, expr, time.Duration(rule.For), time.Duration(rule.KeepFiringFor),
+				lset, labels.FromMap(rule.Annotations), loaded.externalLabels, l.externalURL().String(), true,
+				l.libraryLog)
 		}
-		loaded[i], l.tasks[i] = t.rule, t
-	}
-	if len(l.tasks) == 0 {
-		l.tasks = []*task{l.newTask(g.tenant, 0)} // A task without a rule tracks the progress of an empty group.
+		loaded.rules[i].rule = all[i]
 	}
 
-	l.guard = guard
-	l.rules = rules.NewGroup(rules.GroupOptions{
-		Name: group.Name, File: File(g.tenant, def.Namespace),
-		Interval: max(minInterval, cmp.Or(time.Duration(group.Interval), g.cfg.EvaluationInterval)),
+	loaded.guard = guard
+	loaded.group = rules.NewGroup(rules.GroupOptions{
+		Name: group.Name, File: File(l.tenant, def.Namespace),
+		Interval: max(minInterval, cmp.Or(time.Duration(group.Interval), l.cfg.EvaluationInterval)),
 		Limit:    group.Limit, QueryOffset: (*time.Duration)(group.QueryOffset),
-		Rules: loaded,
+		Rules: all,
 		Opts: &rules.ManagerOptions{
-			Logger: g.libraryLog, Metrics: g.libraryMetrics,
+			Logger: l.libraryLog, Metrics: l.libraryMetrics,
 			DefaultRuleQueryOffset: queryOffset,
 		},
 	})
-	l.schedule = scheduleOf(l.rules)
-	return l
-}
-
-func (l *loadedRules) newTask(tenantID string, index int) *task {
-	return &task{index: index, taskState: taskState{results: newResults(l.accounts, tenantID)}}
+	return loaded
 }
 
 func (d *deps) accountsOf(def definition) *memaccount.Accounts {

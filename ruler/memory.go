@@ -36,12 +36,12 @@ var errNewAlertsDropped = errors.New("only the existing alerts were evaluated")
 
 // Hold implements templates.Memory.
 func (e *evaluation) Hold(n int64) error {
-	return e.scratch.Reserve(e.inputBytes+n, workingCopies*e.task.results.kept.Bytes())
+	return e.scratch.Reserve(e.inputBytes+n, workingCopies*e.results.kept.Bytes())
 }
 
 // Admit implements templates.Memory. It charges the alerts that the rule will have after the evaluation.
 func (e *evaluation) Admit(alerts iter.Seq2[labels.Labels, labels.Labels]) error {
-	rule := e.task.rule.(*rules.AlertingRule)
+	rule := e.rule.(*rules.AlertingRule)
 	var total int64
 	remaining := map[uint64]int64{} // the alerts that stay even if the expression omits them
 	rule.ForEachActiveAlert(func(a *rules.Alert) {
@@ -61,11 +61,11 @@ func (e *evaluation) Admit(alerts iter.Seq2[labels.Labels, labels.Labels]) error
 		}
 		total += alertBytes(rule, lset, annotations) - remaining[hash]
 		delete(remaining, hash)
-		if total > max(capacity, e.task.results.kept.Bytes()) {
+		if total > max(capacity, e.results.kept.Bytes()) {
 			break // The reservation fails.
 		}
 	}
-	return e.reserve(total + alertSlotBytes*int64(max(n, e.task.results.peakAlerts)))
+	return e.reserve(total + alertSlotBytes*int64(max(n, e.results.peakAlerts)))
 }
 
 func alertBytes(rule rules.Rule, lset, annotations labels.Labels) int64 {
@@ -75,7 +75,7 @@ func alertBytes(rule rules.Rule, lset, annotations labels.Labels) int64 {
 
 // admitSeries charges the series that a recording rule builds from the result of its query.
 func (e *evaluation) admitSeries(result promql.Vector) error {
-	rule := e.task.rule
+	rule := e.rule
 	added := rule.Labels().ByteSize() + uint64(len(rule.Name()))
 	var total int64
 	for i := range result {
@@ -87,7 +87,7 @@ func (e *evaluation) admitSeries(result promql.Vector) error {
 // reserve charges n bytes of results, and the working memory for building and writing them.
 func (e *evaluation) reserve(n int64) error {
 	e.scratch.Shrink(0) // The results replace the outputs of the templates.
-	if kept := &e.task.results.kept; n > kept.Bytes() {
+	if kept := &e.results.kept; n > kept.Bytes() {
 		if err := kept.Resize(withSlack(n)); err != nil {
 			return errkind.Wrap(errkind.Unprocessable, err) // A retry would delay dependent rules in vain.
 		}
@@ -103,9 +103,9 @@ func withSlack(n int64) int64 { return n + n/16 }
 // settle sets the rule's charge to the results that the evaluation has left.
 func (e *evaluation) settle() {
 	e.scratch.Shrink(0)
-	state := &e.task.results
+	state := e.results
 	n := state.seriesBytes
-	if rule, ok := e.task.rule.(*rules.AlertingRule); ok {
+	if rule, ok := e.rule.(*rules.AlertingRule); ok {
 		n = max(n, e.trimAlerts(rule))
 	}
 	state.kept.Force(max(n, min(state.kept.Bytes(), withSlack(n))))
@@ -113,7 +113,7 @@ func (e *evaluation) settle() {
 
 // trimAlerts frees the memory that the rule's alerts do not need, and returns their size.
 func (e *evaluation) trimAlerts(rule *rules.AlertingRule) int64 {
-	state, count := &e.task.results, rule.ActiveAlertsCount()
+	state, count := e.results, rule.ActiveAlertsCount()
 	state.peakAlerts = max(state.peakAlerts, count)
 	total := alertSlotBytes * int64(state.peakAlerts)
 	dropResolved := count > 0 && e.memoryIsScarce()
@@ -138,10 +138,10 @@ func (e *evaluation) memoryIsScarce() bool {
 
 // chargeUnwritten charges the buffered samples, and reports whether the rule may keep them.
 func (e *evaluation) chargeUnwritten() bool {
-	state := &e.task.results
+	state := e.results
 	var n int64
 	for _, b := range state.unwritten {
-		n += vectorBytes(b.samples) + int64(len(b.samples))*rulememory.HeapBytes(e.task.rule.Labels().ByteSize())
+		n += vectorBytes(b.samples) + int64(len(b.samples))*rulememory.HeapBytes(e.rule.Labels().ByteSize())
 	}
 	return (n <= state.buffered.Bytes() || !e.memoryIsScarce()) && state.buffered.Resize(n) == nil
 }
@@ -159,7 +159,7 @@ func vectorBytes(v promql.Vector) (n int64) {
 // keepError returns the error to keep as the rule's last error. The error of a query can quote labels
 // of any size.
 func (e *evaluation) keepError(err error) error {
-	charge := &e.task.results.lastError
+	charge := &e.results.lastError
 	if err == nil || len(err.Error()) <= shortErrorBytes || errors.Is(err, errIncomplete) {
 		charge.Release()
 		return err

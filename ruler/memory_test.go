@@ -42,7 +42,7 @@ func TestResolvedAlertsDoNotAccumulate(t *testing.T) {
 		w.sleep(10 * time.Minute)
 		for _, g := range m.ruler.groups {
 			n := 0
-			g.rules.AlertingRules()[0].ForEachActiveAlert(func(*rules.Alert) { n++ })
+			g.loader.group.AlertingRules()[0].ForEachActiveAlert(func(*rules.Alert) { n++ })
 			require.Less(t, n, 100)
 		}
 		resolved := map[string]bool{}
@@ -64,8 +64,8 @@ func (m *member) unwrittenSamples() (n int) {
 	synctest.Wait()
 	for _, g := range m.ruler.groups {
 		g.mu.Lock()
-		for _, t := range g.tasks {
-			for _, b := range t.results.unwritten {
+		for _, r := range g.loader.rules {
+			for _, b := range r.results.unwritten {
 				n += len(b.samples)
 			}
 		}

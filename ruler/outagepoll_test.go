@@ -61,9 +61,12 @@ func TestRulesWaitOnlyForTenantsThatTheyRead(t *testing.T) {
 	newGroup := func(owner, sources string) *group {
 		return &group{
 			deps: &deps{outages: o}, tenant: owner,
-			loadedRules: loadedRules{sources: strings.Fields(sources), rules: rules.NewGroup(rules.GroupOptions{
-				QueryOffset: new(time.Duration), Opts: &rules.ManagerOptions{},
-			})},
+			loader: loader{loadedRules: loadedRules{
+				sources: strings.Fields(sources),
+				group: rules.NewGroup(rules.GroupOptions{
+					QueryOffset: new(time.Duration), Opts: &rules.ManagerOptions{},
+				}),
+			}},
 		}
 	}
 
@@ -71,7 +74,8 @@ func TestRulesWaitOnlyForTenantsThatTheyRead(t *testing.T) {
 	for sources, waits := range map[string]bool{
 		"": true, "healthy owner": true, "healthy late": true, "healthy resent": false,
 	} {
-		require.Equal(t, waits, newGroup("owner", sources).checkOutages(&task{}, end, now).reason != "", sources)
+		h := newGroup("owner", sources).checkOutages(end, now, func() []string { return nil })
+		require.Equal(t, waits, h.reason != "", sources)
 	}
 	require.Equal(t, now, newGroup("healthy", "").horizon(now))
 	require.Equal(t, start, newGroup("healthy", "late").horizon(now), "postponed evaluations must not be skipped")

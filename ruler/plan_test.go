@@ -198,13 +198,13 @@ func TestLoadedRulesContainNoTenantTemplate(t *testing.T) {
 				return m
 			}
 			w := newTestEnv(t)
-			g := &group{deps: w.startMember("a", w.dir()).ruler.deps, tenant: testTenant}
+			l := &loader{deps: w.startMember("a", w.dir()).ruler.deps, tenant: testTenant}
 			def := definition{Group: new(groupOf())}
-			loaded := g.build(def, rulefmt.RuleGroup{Labels: texts("group"), Rules: []rulefmt.Rule{
+			loaded := l.build(def, rulefmt.RuleGroup{Labels: texts("group"), Rules: []rulefmt.Rule{
 				{Alert: "A", Expr: "vector(1)", Labels: texts("own"), Annotations: texts("own")},
 			}}, nil)
-			require.NotContains(t, loaded.tasks[0].rule.String(), "unmetered")
-			require.True(t, loaded.tasks[0].rule.Labels().Has("group0"))
+			require.NotContains(t, loaded.rules[0].rule.String(), "unmetered")
+			require.True(t, loaded.rules[0].rule.Labels().Has("group0"))
 		})
 	}
 }

@@ -35,6 +35,7 @@ func (r *Ruler) selectGroups(selected tenant.Selection) (groups []*group) {
 func (g *group) problems(now time.Time) (problems []tenant.Problem) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+	l, s := &g.loader, &g.scheduler
 	add := func(kind tenant.ProblemKind, reason string, value float64, rule string, cause any) {
 		for i := range problems {
 			if problems[i].Reason == reason {
@@ -42,7 +43,7 @@ func (g *group) problems(now time.Time) (problems []tenant.Problem) {
 				return
 			}
 		}
-		example := fmt.Sprintf("group %.100q in %.100q: %.500s", g.definition.Name, g.definition.Namespace, cause)
+		example := fmt.Sprintf("group %.100q in %.100q: %.500s", l.definition.Name, l.definition.Namespace, cause)
 		if rule != "" {
 			example = fmt.Sprintf("rule %.100q of %s", rule, example)
 		}
@@ -50,39 +51,36 @@ func (g *group) problems(now time.Time) (problems []tenant.Problem) {
 			tenant.Problem{Tenant: g.tenant, Kind: kind, Reason: reason, Value: value, Example: example})
 	}
 
-	skipped, waiting := g.unloaded, g.hold.reason != ""
-	if g.denied != nil {
-		skipped = g.denied.err
+	skipped, waiting := l.unloaded, s.hold.reason != ""
+	if l.denied != nil {
+		skipped = l.denied.err
 	}
-	if g.definition.deleted {
+	if l.definition.deleted {
 		return nil
 	} else if skipped != nil {
-		add(tenant.FailingRules, "skipped", float64(max(1, len(g.definition.Rules))), "", skipped)
+		add(tenant.FailingRules, "skipped", float64(max(1, len(l.definition.Rules))), "", skipped)
 		return problems
 	}
 
-	for _, t := range g.tasks {
-		if t.rule == nil {
-			continue
-		}
-		switch err := t.rule.LastError(); {
+	for _, rule := range l.group.Rules() {
+		switch err := rule.LastError(); {
 		case err == nil, waiting && errkind.Of(err).Retry():
 		case errors.Is(err, errIncomplete):
-			add(tenant.FailingRules, "incomplete", 1, t.rule.Name(), err)
+			add(tenant.FailingRules, "incomplete", 1, rule.Name(), err)
 		default:
-			add(tenant.FailingRules, "error", 1, t.rule.Name(), err)
+			add(tenant.FailingRules, "error", 1, rule.Name(), err)
 		}
 	}
 
 	// A slow group with a short interval never reaches lateAlertDelay, because it skips evaluations instead.
 	// If it is only slightly too slow, its skips are far apart.
-	skips := len(g.missed) > 0 && now.Sub(g.skippedUpTo) < time.Hour
-	switch lag := now.Sub(g.schedule.first(g.done)); {
+	skips := len(s.missed) > 0 && now.Sub(s.skippedUpTo) < time.Hour
+	switch lag := s.behind(now); {
 	case waiting:
-	case skips && lag > 0 && max(lag, g.evaluatedAt.Sub(g.lastStarted)) > g.schedule.interval:
-		add(tenant.RuleLag, "", lag.Round(time.Second).Seconds(), "", g.missed[len(g.missed)-1].Reason)
+	case skips && lag > 0 && max(lag, s.evaluatedAt.Sub(s.lastStarted)) > s.schedule.interval:
+		add(tenant.RuleLag, "", lag.Round(time.Second).Seconds(), "", s.missed[len(s.missed)-1].Reason)
 	case lag > lateAlertDelay:
-		add(tenant.RuleLag, "", lag.Round(time.Second).Seconds(), "", cmp.Or(g.reason, reasonNotRun))
+		add(tenant.RuleLag, "", lag.Round(time.Second).Seconds(), "", cmp.Or(s.reason, reasonNotRun))
 	}
 	return problems
 }
@@ -92,8 +90,8 @@ func (r *Ruler) AlertsAbout(tenantID string) (alerts []rules.Alert) {
 	var alerting []*rules.AlertingRule
 	for _, g := range r.selectGroups(tenant.Selection{Tenant: tenant.System}) {
 		g.mu.Lock()
-		for _, t := range g.tasks {
-			if rule, ok := t.rule.(*rules.AlertingRule); ok {
+		for _, loaded := range g.loader.rules {
+			if rule, ok := loaded.rule.(*rules.AlertingRule); ok {
 				alerting = append(alerting, rule)
 			}
 		}
@@ -115,7 +113,7 @@ func (e *evaluation) recordFailure(err error) {
 		return
 	}
 	e.metrics.failures.WithLabelValues(e.tenant).Inc()
-	if rule := e.task.rule; rule.Health() != rules.HealthBad && e.failureLog.Allow() {
+	if rule := e.rule; rule.Health() != rules.HealthBad && e.failureLog.Allow() {
 		e.log.Warn("rule evaluation failed", "tenant", e.tenant, "namespace", fmt.Sprintf("%.100s", e.group.File()),
 			"group", fmt.Sprintf("%.100s", e.group.Name()), "rule", fmt.Sprintf("%.100s", rule.Name()),
 			"err", fmt.Sprintf("%.500s", err))

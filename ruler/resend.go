@@ -9,8 +9,6 @@ import (
 
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/rules"
-
-	"github.com/duramendb/duramen/internal/timecmp"
 )
 
 const (
@@ -77,37 +75,41 @@ func (r *Ruler) handleLateGroups(now time.Time) {
 	}
 }
 
-// lateSince returns the time at which the rule group's evaluation became overdue, and the reason.
-// It returns the zero time if the group is less than lateAlertDelay behind. Time spent deliberately
-// waiting for delayed samples after a write outage is not counted. A group that is skipped because of
+// logSkipped logs the rule evaluations that the group has skipped since the last such message. It
+// logs at most once per catchUpTime.
+func (g *group) logSkipped(now time.Time) {
+	g.mu.Lock()
+	s := &g.scheduler
+	if s.skippedUpTo.Equal(g.skipsLoggedUpTo) || now.Sub(g.skipsLoggedAt) < catchUpTime {
+		g.mu.Unlock()
+		return
+	}
+	g.skipsLoggedUpTo, g.skipsLoggedAt = s.skippedUpTo, now
+
+	m, def := s.missed[len(s.missed)-1], g.loader.definition
+	g.mu.Unlock()
+
+	g.log.Warn("rule group evaluations skipped, the group's results have a gap", "tenant", g.tenant, "namespace",
+		def.Namespace, "group", def.Name, "from", m.From, "to", m.To, "evaluations", m.Evaluations, "reason", m.Reason)
+}
+
+// lateSince returns the result of scheduler.lateSince, and the reason. A group that is skipped because of
 // crashes, or that lacks memory, is always overdue.
 func (g *group) lateSince(now time.Time) (since time.Time, reason string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.denied != nil {
-		return g.created, fmt.Sprintf("%.200q in %.200q: %s", g.definition.Name, g.definition.Namespace, g.denied.err)
+	l, s := &g.loader, &g.scheduler
+	if l.denied != nil {
+		return s.created, fmt.Sprintf("%.200q in %.200q: %s", l.definition.Name, l.definition.Namespace, l.denied.err)
 	}
-	if g.crashing() {
-		return g.created, fmt.Sprintf("%q in %q: %s", g.definition.Name, g.definition.Namespace, g.unloaded)
+	if l.crashing() {
+		return s.created, fmt.Sprintf("%q in %q: %s", l.definition.Name, l.definition.Namespace, l.unloaded)
 	}
-
-	since = g.evaluatedAt
-	if !g.evaluated.IsZero() {
-		since = timecmp.Later(since, g.schedule.first(g.evaluated.Add(1))) // when the following evaluation was due
+	if since = s.lateSince(now); since.IsZero() {
+		return since, ""
 	}
-	if g.hold.reason != "" {
-		now = g.hold.outageEnd
-	}
-
-	if g.clientLags && g.reason == "" {
-		return time.Time{}, "" // The wait is bounded.
-	}
-
-	if g.definition.deleted || now.Sub(g.schedule.first(g.done)) < resendDelay || now.Sub(since) < lateAlertDelay {
-		return time.Time{}, ""
-	}
-	return since, fmt.Sprintf("%q in %q: %s", g.definition.Name, g.definition.Namespace,
-		cmp.Or(g.reason, g.hold.reason, reasonNotRun))
+	return since, fmt.Sprintf("%q in %q: %s", l.definition.Name, l.definition.Namespace,
+		cmp.Or(s.reason, s.hold.reason, reasonNotRun))
 }
 
 // startResending resends the firing alerts of rules whose evaluation is failing or delayed. Without
@@ -159,13 +161,14 @@ func (g *group) outdatedRules(now time.Time) (outdated []*rules.AlertingRule, un
 		return nil, until
 	}
 
-	for _, t := range g.tasks {
-		rule, ok := t.rule.(*rules.AlertingRule)
+	s := &g.scheduler
+	for i, t := range s.tasks {
+		rule, ok := g.loader.rules[i].rule.(*rules.AlertingRule)
 		age := now.Sub(t.outdatedAt)
 		if !ok || !rule.Restored() || age < 0 || age > maxResendDuration {
 			continue
 		}
-		late := now.Sub(g.schedule.first(t.done)) >= resendDelay && (age >= resendDelay || g.waitsForBacklog())
+		late := now.Sub(s.schedule.first(t.done)) >= resendDelay && (age >= resendDelay || s.waitsForBacklog())
 		// The alert generator specification forbids sending the alerts of a rule with duplicate label sets.
 		failing := rule.Health() == rules.HealthBad && !errors.Is(rule.LastError(), rules.ErrDuplicateAlertLabelSet)
 		notified := errors.Is(rule.LastError(), errIncomplete) || errors.Is(rule.LastError(), errNewAlertsDropped)
@@ -174,5 +177,5 @@ func (g *group) outdatedRules(now time.Time) (outdated []*rules.AlertingRule, un
 			g.resentAt = now
 		}
 	}
-	return outdated, now.Add(4 * max(resendDelay, g.schedule.interval))
+	return outdated, now.Add(4 * max(resendDelay, s.schedule.interval))
 }

@@ -25,15 +25,14 @@ func fingerprint(g *rulestore.Group) uint64 {
 	return binary.BigEndian.Uint64(sum[:])
 }
 
-// skipReason returns a non-retryable error if the group must be neither parsed nor evaluated. The
-// caller must hold g.mu.
-func (g *group) skipReason() error { return g.skipReasonOf(g.fingerprint) }
+// skipReason returns a non-retryable error if the group must be neither parsed nor evaluated.
+func (l *loader) skipReason() error { return l.skipReasonOf(l.fingerprint) }
 
-func (g *group) skipReasonOf(fingerprint uint64) error {
-	if g.disabled(g.tenant) {
+func (l *loader) skipReasonOf(fingerprint uint64) error {
+	if l.disabled(l.tenant) {
 		return errkind.Wrap(errkind.Unprocessable, errDisabled)
 	}
-	return errkind.Wrap(errkind.Unprocessable, g.crashes.Skipped(g.tenant, fingerprint))
+	return errkind.Wrap(errkind.Unprocessable, l.crashes.Skipped(l.tenant, fingerprint))
 }
 
 // disabled reports whether the operator has disabled a tenant's rules. The built-in alerts always run, because
@@ -42,9 +41,9 @@ func (d *deps) disabled(tenantID string) bool {
 	return tenantID != d.opts.SelfMonitoringTenant && d.limits.RulesDisabled(tenantID)
 }
 
-// crashing reports whether the group is skipped because of crashes. The caller must hold g.mu.
-func (g *group) crashing() bool {
-	return g.unloaded != nil && !errors.Is(g.unloaded, errDisabled) && !g.definition.deleted
+// crashing reports whether the group is skipped because of crashes.
+func (l *loader) crashing() bool {
+	return l.unloaded != nil && !errors.Is(l.unloaded, errDisabled) && !l.definition.deleted
 }
 
 // outline returns a group without labels and annotations. It is enough to report the rules' health.
@@ -72,13 +71,13 @@ func (r *Ruler) reportSkippedGroups() {
 	var crashing, disabled, denied int64
 	for _, g := range r.groups {
 		g.mu.Lock()
-		isCrashing, logged := g.crashing(), g.crashLogged
-		def, reason := g.definition, g.unloaded
+		isCrashing, logged := g.loader.crashing(), g.crashLogged
+		def, reason := g.loader.definition, g.loader.unloaded
 		g.crashLogged = isCrashing
 		var newDenial error
-		if g.denied != nil {
-			if denied++; !g.denied.logged {
-				newDenial, g.denied.logged = g.denied.err, true
+		if g.loader.denied != nil {
+			if denied++; !g.loader.denied.logged {
+				newDenial, g.loader.denied.logged = g.loader.denied.err, true
 			}
 		}
 		g.mu.Unlock()

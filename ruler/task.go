@@ -1,15 +1,8 @@
 package ruler
 
 import (
-	"context"
-	"math/rand/v2"
 	"time"
 
-	"github.com/prometheus/prometheus/model/labels"
-	"github.com/prometheus/prometheus/promql"
-	"github.com/prometheus/prometheus/rules"
-
-	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/internal/timecmp"
 )
 
@@ -32,27 +25,37 @@ const (
 	maxBackoff = 30 * time.Second
 )
 
-// task holds one rule of a rule group and the time up to which that rule has been evaluated. If the
-// "rule" field is nil, the task only writes stale markers for the series of rules that were removed
-// from the group.
-//
-// The group's mutex guards all fields, with one exception: while "busy" is true, "results" belongs
-// to the goroutine that evaluates the rule.
+// taskKind is the kind of work that a task does.
+type taskKind uint8
+
+const (
+	recordingTask taskKind = iota
+	alertingTask
+	// markerTask writes stale markers for the series of removed rules. In a group without rules, it
+	// stays to track the progress.
+	markerTask
+	// deletionTask is the only task of a deleted group. It writes the stale markers, and the group then stops.
+	deletionTask
+)
+
+// task is the scheduler's view of one rule. Its index equals that of the loadedRule.
 type task struct {
-	rule  rules.Rule
-	index int // position of the rule in its group
+	taskSpec
+	taskState
+
+	busy bool
+}
+
+// taskSpec is the part of a task that comes from the definition of its group.
+type taskSpec struct {
 	// inputs are the indexes of the tasks whose results the rule reads. readsAll stands for all tasks.
 	inputs   []int32
 	readsAll bool
-	// inputGroups are the keys of the other groups whose results the rule reads. They are only
-	// computed after a write outage.
-	inputGroups []string
-
-	taskState
+	kind     taskKind
 }
 
 // taskState is the part of a rule's state that survives an edit of its rule group. It includes the
-// time up to which the rule has been evaluated, the retry backoff and earlier results.
+// time up to which the rule has been evaluated, and the retry backoff.
 type taskState struct {
 	done      time.Time // all evaluations before this time are complete or skipped
 	evaluated time.Time // last evaluation time that was run, even if the rule was invalid
@@ -63,44 +66,29 @@ type taskState struct {
 	// alerts are unknown.
 	currentUntil time.Time
 
-	busy   bool
-	cancel context.CancelFunc // cancels the running evaluation
-	// shown is the state that the API reports while the rule is busy. An evaluation changes the
-	// alerts and the health in several steps, and the states between these steps are inconsistent.
-	shown *RuleState
-
 	retry     backoff // backoff for the evaluation
 	timeouts  int
 	throttled bool
 
 	writeRetry    backoff // backoff for writing results.unwritten
 	unwrittenFrom time.Time
-
-	results results
 }
 
-// results holds the data that a rule keeps from its earlier evaluations: the series that it last
-// wrote, the samples that still have to be written, and the charges for their memory.
-type results struct {
-	series []labels.Labels // series of the last evaluation, which get stale markers when they disappear
-	// unwritten buffers the ALERTS and ALERTS_FOR_STATE samples whose write failed, oldest first.
-	// The evaluation itself is not repeated, because that would delay alerts, and would corrupt
-	// their state once later evaluations have run.
-	unwritten []batch
-	// alertSeries holds the sorted hashes of the series that an alerting rule's expression last returned.
-	alertSeries []uint64
-
-	seriesBytes int64 // the reservation of the evaluation that produced series
-	peakAlerts  int
-	// kept covers the series and the alerts, and buffered covers the unwritten samples.
-	kept, buffered, lastError memaccount.Charge
+// inherit copies the state of a rule from "old", its version before the rule group was edited. The
+// "changed" argument is the time of the edit. Evaluations that were overdue at that time are still
+// run, unless the edit changed the rule's expression.
+func (t *task) inherit(old *task, sameQuery bool, oldSchedule schedule, changed time.Time) {
+	t.taskState = old.taskState
+	if !sameQuery {
+		t.retry, t.timeouts, t.throttled, t.avgDuration = backoff{}, 0, false, 0
+	}
+	if overdue := oldSchedule.first(old.done).Before(changed); !overdue || !sameQuery {
+		t.done = timecmp.Later(t.done, changed)
+	}
 }
 
-// batch holds the samples of one evaluation.
-type batch struct {
-	evalTime time.Time
-	samples  promql.Vector
-}
+// hasRule reports whether the task evaluates a rule, as opposed to writing stale markers.
+func (t *task) hasRule() bool { return t.kind == recordingTask || t.kind == alertingTask }
 
 // broken reports whether the rule has failed for so long that other rules must not wait for it.
 func (t *task) broken() bool {
@@ -124,9 +112,9 @@ type backoff struct {
 	paused bool
 }
 
-// fail records a failure at now, and schedules the next attempt with exponential backoff and
-// jitter.
-func (b *backoff) fail(now time.Time) {
+// fail records a failure at now, and schedules the next attempt with exponential backoff. jitter
+// is a random number in [0, 1).
+func (b *backoff) fail(now time.Time, jitter float64) {
 	if b.failures == 0 {
 		b.first = now
 	} else if b.paused {
@@ -136,7 +124,7 @@ func (b *backoff) fail(now time.Time) {
 
 	longest := min(time.Second<<min(b.failures, 5), maxBackoff)
 	b.failures++
-	b.last, b.next = now, now.Add(longest/2+rand.N(longest/2))
+	b.last, b.next = now, now.Add(longest/2+time.Duration(jitter*float64(longest/2)))
 }
 
 // duration returns how long the retried operation has been failing, from the first to the last

@@ -56,7 +56,7 @@ func TestChangeAndStopAtEvaluationTime(t *testing.T) {
 		var all sync.WaitGroup
 		for number := range 200 {
 			all.Go(func() {
-				g := newGroup(r.deps, fmt.Sprint(number), define(0), begin, begin, false)
+				g := newGroup(r.deps, fmt.Sprint(number), define(0), takeover{done: begin, notBefore: begin})
 				ended := make(chan struct{})
 				g.start(t.Context(), func() { close(ended) })
 				due := func() time.Duration { return time.Until(g.upTo(time.Now().Add(time.Hour))) }
@@ -67,7 +67,7 @@ func TestChangeAndStopAtEvaluationTime(t *testing.T) {
 					state, _ := g.state(time.Now())
 					require.Zero(t, state.BehindSeconds)
 					g.mu.Lock()
-					require.Equal(t, version+1, g.definition.Limit)
+					require.Equal(t, version+1, g.loader.definition.Limit)
 					g.mu.Unlock()
 				}
 				time.Sleep(due())

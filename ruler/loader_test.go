@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/model/rulefmt"
 	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/promql/parser"
@@ -87,7 +88,7 @@ func TestSlowRulesDelayNoOtherTenant(t *testing.T) {
 
 		for _, g := range r.groups {
 			if g.tenant == "slow" && g.change(g.deletedDefinition()) {
-				defer func() { require.True(t, g.definition.deleted, "a deletion must not wait for the loading") }()
+				defer func() { require.True(t, g.scheduler.deleted(), "a deletion must not wait for the loading") }()
 			}
 		}
 		time.Sleep(2 * time.Second)
@@ -103,14 +104,14 @@ func TestGroupIsDeletedDuringSlowReload(t *testing.T) {
 		r, err := New(Config{EvaluationInterval: time.Minute}, opts, w, w, w, w, w, time.Now,
 			slog.New(slog.DiscardHandler), nil)
 		require.NoError(t, err)
-		g := newGroup(r.deps, testTenant, definition{Group: &slow}, time.Now(), time.Now(), true)
+		g := newGroup(r.deps, testTenant, definition{Group: &slow}, takeover{time.Now(), time.Now(), true})
 		exited := make(chan struct{})
 		g.start(t.Context(), func() { close(exited) })
 		defer func() { g.stop(); <-exited }()
 		time.Sleep(time.Minute)
 
 		g.mu.Lock()
-		g.reload = true
+		g.loader.externalLabels = labels.FromStrings("region", "old") // causes a reload
 		g.mu.Unlock()
 		for start := time.Now(); g.change(g.deletedDefinition()); time.Sleep(syncInterval) { // like syncGroups
 			require.Less(t, time.Since(start), 5*time.Minute)
@@ -141,7 +142,7 @@ func TestDeletionBehindAnEditCancelsEvaluations(t *testing.T) {
 			w, w, w, w, w, time.Now, slog.New(slog.DiscardHandler), nil)
 		require.NoError(t, err)
 		first, edited := singleRuleGroup("a", "first"), singleRuleGroup("a", "edited")
-		g := newGroup(r.deps, testTenant, definition{Group: &first}, time.Now(), time.Now(), true)
+		g := newGroup(r.deps, testTenant, definition{Group: &first}, takeover{time.Now(), time.Now(), true})
 		exited := make(chan struct{})
 		g.start(t.Context(), func() { close(exited) })
 		defer func() { g.stop(); <-exited }()
