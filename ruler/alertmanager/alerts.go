@@ -46,7 +46,7 @@ func (t *Tenant) PutAlerts(alerts []model.Alert, fromRuler bool) error {
 		}
 		a.StartsAt = cmp.Or(a.StartsAt, timecmp.Earlier(cmp.Or(a.EndsAt, now), now))
 		if a.EndsAt.IsZero() {
-			a.EndsAt = now.Add(t.planner().Config().ResolveTimeout)
+			a.EndsAt = now.Add(t.sender.planner().Config().ResolveTimeout)
 		}
 		err := cmp.Or(CheckLabels(a.Labels), alert.Validate(&a))
 		if err == nil {
@@ -157,7 +157,7 @@ func (t *Tenant) view(ctx context.Context, read func(*plan.View) error) error {
 	try := func() (bool, error) {
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		if p := t.planner(); p.Index(t.m.now(), deadline(timeSlice)) {
+		if p := t.sender.planner(); p.Index(t.m.now(), deadline(timeSlice)) {
 			return true, read(p.At(t.m.now(), t.hold()))
 		}
 		return false, nil

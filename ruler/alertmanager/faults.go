@@ -35,15 +35,15 @@ const (
 
 var faultNames = [faultCount]string{"config", "storage", "delivery", "routing", "rejected"}
 
-// setFault records or clears a fault. The caller must hold t.mu.
-func (t *Tenant) setFault(f fault, err error) {
+// setFault records or clears a fault. The caller must hold r.mu.
+func (r *replica) setFault(f fault, err error) {
 	// Without receivers, a missing alert costs no notification.
-	harmless := (f == faultRouting || f == faultRejected) && !t.hasReceivers()
-	t.errs[f] = err
+	harmless := (f == faultRouting || f == faultRejected) && !r.hasReceivers()
+	r.errs[f] = err
 	if err == nil || harmless {
-		t.faults.And(^uint32(1 << f))
-	} else if t.faults.Or(1<<f)&(1<<f) == 0 {
-		t.m.log.Warn("tenant may miss notifications", "tenant", t.id, "reason", faultNames[f], "err", err)
+		r.faults.And(^uint32(1 << f))
+	} else if r.faults.Or(1<<f)&(1<<f) == 0 {
+		r.m.log.Warn("tenant may miss notifications", "tenant", r.id, "reason", faultNames[f], "err", err)
 	}
 }
 

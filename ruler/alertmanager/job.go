@@ -6,49 +6,49 @@ import (
 )
 
 // job is background work of a tenant. Requests for a run are combined, and runs do not overlap. A job has a
-// goroutine only while it runs. It is guarded by Tenant.mu.
+// goroutine only while it runs. It is guarded by replica.mu.
 type job struct {
-	run     func(*Tenant, context.Context)
+	replica *replica
+	run     func(context.Context)
 	timer   *time.Timer
 	at      time.Time // when the next run is due, or zero
 	running bool
 }
 
-// schedule makes a job start within the given delay, or after its current run. The caller must hold t.mu.
-func (t *Tenant) schedule(j *job, delay time.Duration) {
+// schedule makes a job start within the given delay, or after its current run. The caller must hold replica.mu.
+func (j *job) schedule(delay time.Duration) {
 	if at := time.Now().Add(delay); j.at.IsZero() || at.Before(j.at) {
 		j.at = at
-		t.arm(j)
+		j.arm()
 	}
 }
 
-func (t *Tenant) arm(j *job) {
+func (j *job) arm() {
 	if j.running || j.at.IsZero() || j.timer != nil && !j.timer.Stop() { // A timer that has fired starts a run.
 		return
 	}
+	r := j.replica
 	j.timer = time.AfterFunc(time.Until(j.at), func() {
-		t.m.start(t, func(ctx context.Context) {
-			t.mu.Lock()
+		r.owner.start(func(ctx context.Context) {
+			r.mu.Lock()
 			j.timer, j.at, j.running = nil, time.Time{}, true
-			t.mu.Unlock()
+			r.mu.Unlock()
 
-			if t.awaitLoad(ctx) == nil {
-				j.run(t, ctx)
+			if r.awaitLoad(ctx) == nil {
+				j.run(ctx)
 			}
 
-			t.mu.Lock()
-			defer t.mu.Unlock()
+			r.mu.Lock()
+			defer r.mu.Unlock()
 			j.running = false
-			t.arm(j)
+			j.arm()
 		})
 	})
 }
 
-// stopJobs stops the timers. The caller must hold t.mu.
-func (t *Tenant) stopJobs() {
-	for _, j := range []*job{&t.flushJob, &t.pushJob, &t.saveJob} {
-		if j.timer != nil {
-			j.timer.Stop()
-		}
+// stop stops the timer. The caller must hold replica.mu.
+func (j *job) stop() {
+	if j.timer != nil {
+		j.timer.Stop()
 	}
 }

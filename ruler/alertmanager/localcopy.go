@@ -32,80 +32,80 @@ func (m *Manager) listFiles(ctx context.Context) (ids []string) {
 	return ids
 }
 
-func (t *Tenant) file() string { return filepath.Join(t.m.opts.Dir, t.id+fileSuffix) }
+func (st *storage) file() string { return filepath.Join(st.m.opts.Dir, st.id+fileSuffix) }
 
 // accessFile runs an operation on the local copy. After a failure, it logs the error and schedules a write.
-func (t *Tenant) accessFile(ctx context.Context, operation func() error) error {
+func (st *storage) accessFile(ctx context.Context, operation func() error) error {
 	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
-	err := t.disk.do(ctx, operation)
+	err := st.disk.do(ctx, operation)
 	if err != nil {
-		t.m.diskFailed(t.id, err)
-		t.mu.Lock()
-		defer t.mu.Unlock()
-		t.diskOutdated = true
-		t.scheduleSave(retryDelay)
+		st.m.diskFailed(st.id, err)
+		st.mu.Lock()
+		defer st.mu.Unlock()
+		st.diskOutdated = true
+		st.scheduleSave(retryDelay)
 	}
 	return err
 }
 
 // readFile merges the local copy, unless that has already happened.
-func (t *Tenant) readFile() error {
-	if t.fileRead {
+func (st *storage) readFile() error {
+	if st.fileRead {
 		return nil
 	}
 	var local state.State
-	err := fsutil.ReadJSON(t.file(), &local)
+	err := fsutil.ReadJSON(st.file(), &local)
 	if err == nil && local.Version != state.Version {
-		err = fmt.Errorf("%w: %s has the format version %d", fsutil.ErrCorrupt, t.file(), local.Version)
+		err = fmt.Errorf("%w: %s has the format version %d", fsutil.ErrCorrupt, st.file(), local.Version)
 	}
 	missing := errors.Is(err, fs.ErrNotExist)
-	t.fileRead = err == nil || missing || errors.Is(err, fsutil.ErrCorrupt)
+	st.fileRead = err == nil || missing || errors.Is(err, fsutil.ErrCorrupt)
 
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.onDisk = !missing
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.onDisk = !missing
 	switch {
 	case missing:
 		return nil
 	case err != nil:
 		return err
-	case t.seenCopy.IsZero() || !local.SavedAt.After(t.seenCopy):
-		local = t.withoutOutdated(local)
+	case st.seenCopy.IsZero() || !local.SavedAt.After(st.seenCopy):
+		local = st.withoutOutdated(local)
 	}
-	t.mergeUnverified(local)
+	st.mergeUnverified(local)
 	return nil
 }
 
 // writeFile updates the local copy. It removes the file if the state is not worth saving.
-func (t *Tenant) writeFile() error {
+func (st *storage) writeFile() error {
 	// The file may hold the only copy of a change.
-	if err := t.readFile(); err != nil {
+	if err := st.readFile(); err != nil {
 		return err
 	}
-	t.mu.Lock()
-	local, keep := t.snapshot(), t.worthSaving()
-	t.diskOutdated = false
-	t.onDisk = t.onDisk || keep
-	t.mu.Unlock()
+	st.mu.Lock()
+	local, keep := st.snapshot(), st.worthSaving()
+	st.diskOutdated = false
+	st.onDisk = st.onDisk || keep
+	st.mu.Unlock()
 
 	if !keep {
-		return t.removeFile()
+		return st.removeFile()
 	}
-	if err := t.m.prepareDir(); err != nil {
+	if err := st.m.prepareDir(); err != nil {
 		return err
 	}
-	return fsutil.WriteJSON(t.file(), local)
+	return fsutil.WriteJSON(st.file(), local)
 }
 
-func (t *Tenant) removeFile() error {
-	if !t.fileRead {
+func (st *storage) removeFile() error {
+	if !st.fileRead {
 		return errors.New("the local copy has not been read yet")
 	}
-	err := fsutil.Remove(t.file())
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.onDisk = t.onDisk && err != nil
+	err := fsutil.Remove(st.file())
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.onDisk = st.onDisk && err != nil
 	return err
 }
 

@@ -177,14 +177,14 @@ func (m *Manager) Drain() {
 	forEach(ctx, m.all(), func(t *Tenant) {
 		var finished []chan struct{}
 		t.mu.Lock()
-		if t.active != nil {
-			finished = t.active.running()
+		if t.sender.active != nil {
+			finished = t.sender.active.running()
 		}
 		t.mu.Unlock()
 		for _, done := range finished {
 			select {
 			case <-done:
-				t.push(ctx)
+				t.replicator.push(ctx)
 			case <-ctx.Done():
 			}
 		}
@@ -204,10 +204,12 @@ func (m *Manager) stop(error) error {
 	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
 	defer cancel()
 	var updates sync.WaitGroup // One hung copy must not use up the time of the others.
-	for _, update := range []func(*Tenant, context.Context){
-		(*Tenant).updateReplicas, (*Tenant).updateDisk, (*Tenant).updateBucket,
+	for _, update := range []func(*Tenant){
+		func(t *Tenant) { t.replicator.updateReplicas(ctx) },
+		func(t *Tenant) { t.storage.updateDisk(ctx) },
+		func(t *Tenant) { t.storage.updateBucket(ctx) },
 	} {
-		updates.Go(func() { forEach(context.Background(), m.all(), func(t *Tenant) { update(t, ctx) }) })
+		updates.Go(func() { forEach(context.Background(), m.all(), update) })
 	}
 	updates.Wait()
 	forEach(context.Background(), m.all(), func(t *Tenant) { t.stop(ctx) })
@@ -272,15 +274,6 @@ func (m *Manager) acquire(id string) (*Tenant, error) {
 	t.users++
 	t.used = true
 	return t, nil
-}
-
-// start runs work in a goroutine, unless the tenant was unloaded or the Manager is stopping.
-func (m *Manager) start(t *Tenant, work func(context.Context)) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if !m.stopped && m.tenants[t.id] == t {
-		m.startLocked(t, work)
-	}
 }
 
 func (m *Manager) startLocked(t *Tenant, work func(context.Context)) {

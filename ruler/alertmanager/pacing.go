@@ -47,7 +47,7 @@ const (
 )
 
 type lane struct {
-	pacer // guarded by Tenant.mu
+	pacer // guarded by replica.mu
 
 	slot chan struct{} // created on first use
 }

@@ -71,14 +71,19 @@ type Response struct {
 	Marks []string `json:"marks,omitempty"`
 }
 
-// replication is the part of a Tenant that concerns the other replicas.
-type replication struct {
+// replicator exchanges the changes of a replica with the other replicas. replica.mu guards its fields.
+type replicator struct {
+	*replica
+
+	storage *storage
+	// session identifies this copy of the state, to which the sequence numbers of the store refer.
+	session uint64
+
 	links []*link
-	// accepted counts the changes that originated on this replica.
-	accepted uint64
 	// unanswered is true if no other replica responded to the last exchange.
-	unanswered               bool
-	holdUntil, isolatedSince time.Time
+	unanswered    bool
+	isolatedSince time.Time
+	pushJob       job
 }
 
 // link records which changes have been exchanged with another replica.
@@ -89,30 +94,35 @@ type link struct {
 	ok     bool // true if the last exchange succeeded
 }
 
-// linkTo returns the link to a replica, and creates it if necessary. The caller must hold t.mu.
-func (t *Tenant) linkTo(member string) *link {
-	if i := slices.IndexFunc(t.links, func(l *link) bool { return l.member == member }); i >= 0 {
-		return t.links[i]
+// linkTo returns the link to a replica, and creates it if necessary. The caller must hold r.mu.
+func (r *replicator) linkTo(member string) *link {
+	if i := slices.IndexFunc(r.links, func(l *link) bool { return l.member == member }); i >= 0 {
+		return r.links[i]
 	}
-	t.links = append(t.links, &link{member: member})
-	return t.links[len(t.links)-1]
+	r.links = append(r.links, &link{member: member})
+	return r.links[len(r.links)-1]
 }
 
-// notePlacement extends the hold while this replica is isolated. The caller must hold t.mu.
-func (t *Tenant) notePlacement(p Placement) {
-	t.links = slices.DeleteFunc(t.links, func(l *link) bool { return !slices.Contains(p.Others, l.member) })
-	if !p.Minority && (!t.unanswered || len(p.Others) == 0) {
-		t.isolatedSince = time.Time{}
+// retryLinks schedules an exchange if any replica is new, or its last exchange failed. The caller must
+// hold r.mu.
+func (r *replicator) retryLinks(p Placement) {
+	if slices.ContainsFunc(p.Others, func(member string) bool { return !r.linkTo(member).ok }) {
+		r.pushJob.schedule(0)
+	}
+}
+
+// notePlacement extends the hold while this replica is isolated. The caller must hold r.mu.
+func (r *replicator) notePlacement(p Placement) {
+	r.links = slices.DeleteFunc(r.links, func(l *link) bool { return !slices.Contains(p.Others, l.member) })
+	if !p.Minority && (!r.unanswered || len(p.Others) == 0) {
+		r.isolatedSince = time.Time{}
 		return
 	}
-	if t.isolatedSince.IsZero() {
-		t.isolatedSince = time.Now()
+	if r.isolatedSince.IsZero() {
+		r.isolatedSince = time.Now()
 	}
-	t.holdUntil = timecmp.Earlier(time.Now().Add(holdTime), t.isolatedSince.Add(maxIsolation))
+	r.holdUntil = timecmp.Earlier(time.Now().Add(holdTime), r.isolatedSince.Add(maxIsolation))
 }
-
-// hold returns the end of the last hold on the wall clock. The caller must hold t.mu.
-func (t *Tenant) hold() time.Time { return t.m.now().Add(time.Until(t.holdUntil)) }
 
 // Exchange serves the request of another replica. It waits for neither the disk nor the bucket.
 func (m *Manager) Exchange(request Request) (response Response, _ error) {
@@ -123,29 +133,27 @@ func (m *Manager) Exchange(request Request) (response Response, _ error) {
 	defer t.Close()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-
-	if request.Cursor.Session != t.session {
-		request.Cursor.Sequence = 0
-		request.Changes.Complete = false // The earlier pages went to another copy.
-	}
-	response.Cursor.Session = t.session
-	response.Changes, response.Cursor.Sequence = t.store.Changes(request.Cursor.Sequence, pageBytes)
-	response.More = response.Cursor.Sequence < t.store.Sequence()
-	t.mergeUnverified(request.Changes)
-	if !response.More {
-		response.Cursor.Sequence = t.store.Sequence() // The caller does not need its own changes.
-	}
-	if t.active != nil {
-		response.Marks = t.active.marks()
+	response = t.replicator.serve(request)
+	if t.sender.active != nil {
+		response.Marks = t.sender.active.marks()
 	}
 	return response, nil
 }
 
-// mergeUnverified adds records that the bucket may lack. The caller must hold t.mu.
-func (t *Tenant) mergeUnverified(s state.State) {
-	if c := t.merge(s); (c.Config || len(c.Silences) > 0) && t.verifyAt.IsZero() {
-		t.verifyAt = time.Now().Add(verifyDelay) // The replica that accepted the change may fail to save it.
+// serve merges the changes of a request, and returns those that follow its cursor. The caller must hold r.mu.
+func (r *replicator) serve(request Request) (response Response) {
+	if request.Cursor.Session != r.session {
+		request.Cursor.Sequence = 0
+		request.Changes.Complete = false // The earlier pages went to another copy.
 	}
+	response.Cursor.Session = r.session
+	response.Changes, response.Cursor.Sequence = r.store.Changes(request.Cursor.Sequence, pageBytes)
+	response.More = response.Cursor.Sequence < r.store.Sequence()
+	r.storage.mergeUnverified(request.Changes)
+	if !response.More {
+		response.Cursor.Sequence = r.store.Sequence() // The caller does not need its own changes.
+	}
+	return response
 }
 
 // syncResult is the outcome of an exchange with all other replicas.
@@ -157,19 +165,19 @@ type syncResult struct {
 }
 
 // sync exchanges all changes with the other replicas.
-func (t *Tenant) sync(ctx context.Context) syncResult {
-	result := syncResult{Placement: t.m.peers.Placement(t.id), marks: map[string]bool{}}
+func (r *replicator) sync(ctx context.Context) syncResult {
+	result := syncResult{Placement: r.m.peers.Placement(r.id), marks: map[string]bool{}}
 	var calls sync.WaitGroup
 	for _, member := range result.Others {
 		calls.Go(func() {
-			marks, err := t.syncWith(ctx, member)
+			marks, err := r.syncWith(ctx, member)
 			if err != nil && ctx.Err() == nil {
-				t.m.peerFailed(t.id, member, err)
+				r.m.peerFailed(r.id, member, err)
 			}
 
-			t.mu.Lock()
-			defer t.mu.Unlock()
-			t.linkTo(member).ok = err == nil
+			r.mu.Lock()
+			defer r.mu.Unlock()
+			r.linkTo(member).ok = err == nil
 			if err == nil {
 				result.responses++
 			}
@@ -181,36 +189,36 @@ func (t *Tenant) sync(ctx context.Context) syncResult {
 	calls.Wait()
 	result.missing = len(result.Others) - result.responses
 
-	t.mu.Lock()
-	defer t.mu.Unlock()
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	if ctx.Err() == nil {
-		t.unanswered = result.responses == 0
-		t.notePlacement(result.Placement)
+		r.unanswered = result.responses == 0
+		r.notePlacement(result.Placement)
 	}
 	return result
 }
 
 // syncWith exchanges pages of changes with one replica until both are up to date, and returns its marks.
-func (t *Tenant) syncWith(ctx context.Context, member string) (marks []string, _ error) {
+func (r *replicator) syncWith(ctx context.Context, member string) (marks []string, _ error) {
 	for range maxPages {
-		t.mu.Lock()
-		before := *t.linkTo(member)
-		changes, last := t.store.Changes(before.pushed, pageBytes)
-		pushedAll := last == t.store.Sequence()
-		t.mu.Unlock()
+		r.mu.Lock()
+		before := *r.linkTo(member)
+		changes, last := r.store.Changes(before.pushed, pageBytes)
+		pushedAll := last == r.store.Sequence()
+		r.mu.Unlock()
 
 		callCtx, cancel := context.WithTimeout(ctx, PeerTimeout)
-		response, err := t.m.peers.Exchange(callCtx, member, Request{t.id, changes, before.pulled})
+		response, err := r.m.peers.Exchange(callCtx, member, Request{r.id, changes, before.pulled})
 		cancel()
 		if err != nil {
 			return nil, err
 		}
 
-		t.mu.Lock()
-		l, unchanged := t.linkTo(member), last == t.store.Sequence()
-		t.mergeUnverified(response.Changes)
+		r.mu.Lock()
+		l, unchanged := r.linkTo(member), last == r.store.Sequence()
+		r.storage.mergeUnverified(response.Changes)
 		if unchanged {
-			last = t.store.Sequence() // The other replica does not need its own changes.
+			last = r.store.Sequence() // The other replica does not need its own changes.
 		}
 		if l.pulled.Session != response.Cursor.Session {
 			l.pulled, l.pushed = response.Cursor, 0
@@ -220,7 +228,7 @@ func (t *Tenant) syncWith(ctx context.Context, member string) (marks []string, _
 		if !restarted {
 			l.pushed = max(l.pushed, last)
 		}
-		t.mu.Unlock()
+		r.mu.Unlock()
 
 		if pushedAll && !restarted && !response.More {
 			return response.Marks, nil
@@ -229,37 +237,24 @@ func (t *Tenant) syncWith(ctx context.Context, member string) (marks []string, _
 	return nil, errBusy
 }
 
-func (t *Tenant) push(ctx context.Context) { t.sync(ctx) }
+func (r *replicator) push(ctx context.Context) { r.sync(ctx) }
 
 // updateReplicas runs a push that is still scheduled.
-func (t *Tenant) updateReplicas(ctx context.Context) {
-	t.mu.Lock()
-	scheduled := !t.pushJob.at.IsZero()
-	t.mu.Unlock()
+func (r *replicator) updateReplicas(ctx context.Context) {
+	r.mu.Lock()
+	scheduled := !r.pushJob.at.IsZero()
+	r.mu.Unlock()
 	if scheduled {
-		t.push(ctx)
+		r.push(ctx)
 	}
 }
 
 // catchUp merges the changes of the other replicas. If a ruler is unreachable, it also reads the bucket,
 // where the other side of a partition records its changes.
-func (t *Tenant) catchUp(ctx context.Context) syncResult {
-	result := t.sync(ctx)
+func (r *replicator) catchUp(ctx context.Context) syncResult {
+	result := r.sync(ctx)
 	if result.Degraded || result.missing > 0 {
-		t.refreshFromBucket(ctx)
+		r.storage.refreshFromBucket(ctx)
 	}
 	return result
-}
-
-// Refresh merges the changes that other replicas have accepted, as far as they can be reached. It returns the
-// errors of Manager.Open.
-func (t *Tenant) Refresh(ctx context.Context) error {
-	t.catchUp(ctx)
-	t.mu.Lock()
-	complete := t.store.Complete()
-	t.mu.Unlock()
-	if !complete {
-		t.refreshFromBucket(ctx)
-	}
-	return t.checkNotDeleting()
 }

@@ -34,7 +34,7 @@ func (t *Tenant) Report() Report {
 	} else if t.m.fallback.Operator {
 		r.Source = SourceOperator
 	}
-	for _, err := range append(t.errs[:], t.checkLoaded(), t.deliveryWarning()) {
+	for _, err := range append(t.errs[:], t.storage.checkLoaded(), t.deliveryWarning()) {
 		if err != nil && !slices.Contains(r.Problems, err.Error()) {
 			r.Problems = append(r.Problems, err.Error())
 		}

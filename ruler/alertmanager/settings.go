@@ -15,7 +15,6 @@ import (
 	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/ruler/alertmanager/amconfig"
 	"github.com/duramendb/duramen/ruler/alertmanager/state"
-	"github.com/duramendb/duramen/tenant"
 )
 
 // minChangeCost is the least CPU time that a change is charged. It bounds the rate of bucket requests.
@@ -31,7 +30,7 @@ func (t *Tenant) Definition() (d amconfig.Definition, version string, _ error) {
 	if c := t.store.Config(); c != nil {
 		return c.Definition, t.configVersion(), nil
 	}
-	return d, t.configVersion(), t.checkLoaded()
+	return d, t.configVersion(), t.storage.checkLoaded()
 }
 
 func (t *Tenant) configVersion() string {
@@ -41,28 +40,11 @@ func (t *Tenant) configVersion() string {
 	return "0"
 }
 
-// checkLoaded returns an error if stored records may be missing. The caller must hold t.mu.
-func (t *Tenant) checkLoaded() error {
-	switch {
-	case t.store.Complete():
-		return nil
-	case t.corrupt:
-		return errkind.Wrap(errkind.Corrupt, errCorrupt)
-	}
-	return errNotLoaded
-}
-
 // Config returns the configuration that is in force.
 func (t *Tenant) Config() *amconfig.Config {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.planner().Config()
-}
-
-// MaySee reports whether the tenant may see the details of a configuration. The operator's routes and
-// errors can name other tenants and internal hosts.
-func (t *Tenant) MaySee(config *amconfig.Config) bool {
-	return !config.Operator || t.id == tenant.System
+	return t.sender.planner().Config()
 }
 
 const lostPrivateWarning = "this edit is not from the server's own machine and user, so receivers at private " +
@@ -96,7 +78,7 @@ func (t *Tenant) SetDefinition(
 	unsaved, err := t.commit(ctx, validate, func(now time.Time) (change state.State, _ error) {
 		old, growth := t.store.Config(), record.Bytes()
 		if ifMatch != nil {
-			if err := t.checkLoaded(); err != nil && old == nil {
+			if err := t.storage.checkLoaded(); err != nil && old == nil {
 				return change, err
 			}
 			if !slices.Contains(ifMatch, t.configVersion()) && !(old.Exists() && slices.Contains(ifMatch, "*")) {
@@ -128,7 +110,7 @@ func (t *Tenant) hasUndelivered(now time.Time) bool {
 			return true
 		}
 	}
-	return t.active != nil && len(t.active.attempts) > 0
+	return t.sender.active != nil && len(t.sender.active.attempts) > 0
 }
 
 // reserveSetting reserves the growth of the configuration or the silences. Alerts can fill the account, and the
@@ -136,7 +118,7 @@ func (t *Tenant) hasUndelivered(now time.Time) bool {
 // memory that the alerts were granted. The caller must hold t.mu.
 func (t *Tenant) reserveSetting(growth int64) error {
 	alerts, settings := t.store.Alerts.Bytes(), t.store.Silences.Bytes()+growth
-	if a := t.active; a != nil && a.planner != nil {
+	if a := t.sender.active; a != nil && a.planner != nil {
 		alerts += a.planner.Bytes()
 	}
 	if c := t.store.Config(); c != nil {
@@ -156,8 +138,8 @@ func (t *Tenant) commit(
 	if err := t.Compute(ctx, Changes, validate); err != nil {
 		return "", err
 	}
-	t.sync(ctx)
-	t.refreshFromBucket(ctx) // The read also finds a deletion that has just begun.
+	t.replicator.sync(ctx)
+	t.storage.refreshFromBucket(ctx) // The read also finds a deletion that has just begun.
 	if err := errors.Join(ctx.Err(), t.checkNotDeleting()); err != nil {
 		return "", err
 	}
@@ -170,7 +152,7 @@ func (t *Tenant) commit(
 		t.memory.Force(t.store.Bytes()) // edit has reserved the growth.
 		if err == nil {
 			t.accept(change)
-			t.lanes[Changes].spend(max(minChangeCost, t.saveCost()))
+			t.lanes[Changes].spend(max(minChangeCost, t.storage.saveCost()))
 		}
 		return err
 	})
@@ -187,9 +169,9 @@ func (t *Tenant) storeNow(ctx context.Context) (warning string, _ error) {
 	var others syncResult
 	var bucketErr error
 	var calls sync.WaitGroup
-	calls.Go(func() { others = t.sync(ctx) })
-	calls.Go(func() { bucketErr = t.saveToBucket(ctx) })
-	diskErr := t.accessFile(ctx, t.writeFile)
+	calls.Go(func() { others = t.replicator.sync(ctx) })
+	calls.Go(func() { bucketErr = t.storage.saveToBucket(ctx) })
+	diskErr := t.storage.accessFile(ctx, t.storage.writeFile)
 	calls.Wait()
 
 	const retried = "the change is in force, but is not in the bucket yet; until then it is stored "

@@ -32,7 +32,7 @@ func (t *Tenant) Silences() (map[string]*state.Silence, error) {
 	defer t.mu.Unlock()
 	all := maps.Collect(t.store.Silences.All())
 	maps.DeleteFunc(all, func(_ string, s *state.Silence) bool { return s.IsTombstone() })
-	return all, t.checkLoaded()
+	return all, t.storage.checkLoaded()
 }
 
 // PutSilence creates a silence if id is empty, and otherwise updates it. An update that would change which
@@ -85,7 +85,7 @@ func (t *Tenant) findSilence(id string) (*state.Silence, error) {
 	if s := t.store.Silences.Get(id); s != nil && !s.IsTombstone() {
 		return s, nil
 	}
-	if err := t.checkLoaded(); err != nil {
+	if err := t.storage.checkLoaded(); err != nil {
 		return nil, err
 	}
 	return nil, ErrNoSilence

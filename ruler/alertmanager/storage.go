@@ -44,8 +44,14 @@ var (
 		"the configuration and the silences cannot be loaded, because the bucket is unavailable")
 )
 
-// storage is the part of a Tenant that concerns the bucket and the local disk.
+// storage keeps the copies of a replica in the bucket and on the local disk. replica.mu guards its fields.
 type storage struct {
+	*replica
+
+	bucket, disk device
+	fileRead     bool // guarded by disk instead
+	saveJob      job
+
 	// unsaved is true if the bucket lacks a change that this replica has accepted.
 	unsaved bool
 	// corrupt is true if an object is unreadable, and no other copy has replaced it.
@@ -79,40 +85,68 @@ func (m *Manager) listObjects(ctx context.Context) (ids []string, ok bool) {
 	return slices.Compact(ids), err == nil
 }
 
-// load merges the bucket, the local copy and the other replicas. A failure does not stop notifications.
-func (t *Tenant) load(ctx context.Context) {
-	defer close(t.loaded)
+// loadCopies merges the bucket and the local copy. If the bucket fails, it calls syncReplicas in between.
+func (st *storage) loadCopies(ctx context.Context, syncReplicas func(context.Context)) {
 	readCtx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
-	stored, bucketErr := access(readCtx, t.bucket, func() (bucketCopy, error) { return t.readBucket(readCtx) })
+	stored, bucketErr := access(readCtx, st.bucket, func() (bucketCopy, error) { return st.readBucket(readCtx) })
 	if bucketErr != nil {
-		t.m.bucketFailed(t.id, bucketErr)
-		t.sync(ctx) // The other replicas show whether the local copy is outdated.
+		st.m.bucketFailed(st.id, bucketErr)
+		syncReplicas(ctx) // The other replicas show whether the local copy is outdated.
 	}
 
-	_ = t.accessFile(ctx, t.readFile) // accessFile reports the error.
+	_ = st.accessFile(ctx, st.readFile) // accessFile reports the error.
 
-	t.mu.Lock()
-	if bucketErr != nil || t.corrupt || t.store.HasNewerSettings(&stored.store) {
-		t.verifyAt = time.Now()
-		t.scheduleSave(saveDelay)
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	if bucketErr != nil || st.corrupt || st.store.HasNewerSettings(&stored.store) {
+		st.verifyAt = time.Now()
+		st.scheduleSave(saveDelay)
 	}
-	t.mu.Unlock()
-	t.sync(ctx)
 }
 
-// snapshot returns the state for the bucket or the disk. The caller must hold t.mu.
-func (t *Tenant) snapshot() state.State {
-	s := t.store.Snapshot()
-	s.SavedAt = state.After(t.seenCopy, t.m.now())
+// checkLoaded returns an error if stored records may be missing. The caller must hold st.mu.
+func (st *storage) checkLoaded() error {
+	switch {
+	case st.store.Complete():
+		return nil
+	case st.corrupt:
+		return errkind.Wrap(errkind.Corrupt, errCorrupt)
+	}
+	return errNotLoaded
+}
+
+// mergeUnverified adds records that the bucket may lack. The caller must hold st.mu.
+func (st *storage) mergeUnverified(s state.State) {
+	if c := st.merge(s); (c.Config || len(c.Silences) > 0) && st.verifyAt.IsZero() {
+		st.verifyAt = time.Now().Add(verifyDelay) // The replica that accepted the change may fail to save it.
+	}
+}
+
+// noteDeletion applies the tenant's deletion mark. finishedAt is in Unix milliseconds, or 0.
+func (st *storage) noteDeletion(inProgress bool, finishedAt int64) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	if st.deleting && !inProgress {
+		st.holdUntil = time.Now().Add(holdTime)
+		st.scheduleSave(0)
+	}
+	st.deleting = inProgress
+	st.merge(state.State{DeletedAt: finishedAt})
+}
+
+// snapshot returns the state for the bucket or the disk. The caller must hold st.mu.
+func (st *storage) snapshot() state.State {
+	s := st.store.Snapshot()
+	s.SavedAt = state.After(st.seenCopy, st.m.now())
 	return s
 }
 
 // withoutOutdated removes the alerts and the log from a stored copy if the store already has all that they can
-// add. They would bring back records that have been pruned. The caller must hold t.mu.
-func (t *Tenant) withoutOutdated(s state.State) state.State {
-	old := t.store.Complete() && t.store.Sequence() > 0 && t.m.now().Sub(s.SavedAt) > state.MaxLateness
-	if old || s.SavedAt.Equal(t.seenCopy) {
+// add. They would bring back records that have been pruned. The caller must hold st.mu.
+func (st *storage) withoutOutdated(s state.State) state.State {
+	old := st.store.Complete() && st.store.Sequence() > 0 && st.m.now().Sub(s.SavedAt) > state.MaxLateness
+	if old || s.SavedAt.Equal(st.seenCopy) {
 		s.Alerts, s.Log = nil, nil
 	}
 	return s
@@ -126,142 +160,150 @@ type bucketCopy struct {
 }
 
 // readBucket merges the tenant's objects into the store.
-func (t *Tenant) readBucket(ctx context.Context) (c bucketCopy, err error) {
-	c.deletedAt, err = t.m.objects.LastDeletion(ctx, t.id)
+func (st *storage) readBucket(ctx context.Context) (c bucketCopy, err error) {
+	c.deletedAt, err = st.m.objects.LastDeletion(ctx, st.id)
 	if deleting := errors.Is(err, objectset.ErrTenantDeleted); deleting || err == nil {
-		t.noteDeletion(deleting, c.deletedAt)
+		st.noteDeletion(deleting, c.deletedAt)
 	}
 	if err != nil {
 		return c, err
 	}
 	var savedAt time.Time
-	c.listing, err = t.m.objects.ReadComplete(ctx, t.id, func(s state.State) error {
+	c.listing, err = st.m.objects.ReadComplete(ctx, st.id, func(s state.State) error {
 		s.DeletedAt = c.deletedAt // A deletion removes all objects, so an older one comes from a restored backup.
-		t.mu.Lock()
-		s, savedAt = t.withoutOutdated(s), s.SavedAt
-		t.mu.Unlock()
-		c.store.Merge(s, t.m.now())
+		st.mu.Lock()
+		s, savedAt = st.withoutOutdated(s), s.SavedAt
+		st.mu.Unlock()
+		c.store.Merge(s, st.m.now())
 		return nil
 	})
 	if err != nil {
 		return c, err
 	}
 
-	stored, now := c.store.Snapshot(), t.m.now()
+	stored, now := c.store.Snapshot(), st.m.now()
 	stored.Complete = stored.Complete || !c.listing.Skipped()
-	clockErr, maxAlerts := t.m.opts.ClockCheck(now), t.m.limits.AlertmanagerMaxAlerts(t.id)
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.merge(stored)
-	t.seenCopy = savedAt
-	t.prune(now, clockErr, maxAlerts)
-	t.corrupt = !t.store.Complete() && t.store.Config() == nil
+	clockErr, maxAlerts := st.m.opts.ClockCheck(now), st.m.limits.AlertmanagerMaxAlerts(st.id)
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.merge(stored)
+	st.seenCopy = savedAt
+	st.owner.prune(now, clockErr, maxAlerts)
+	st.corrupt = !st.store.Complete() && st.store.Config() == nil
 	return c, nil
 }
 
 // refreshFromBucket is a brief attempt to read the bucket. It gives up early, because a duplicate is
 // better than a late notification.
-func (t *Tenant) refreshFromBucket(ctx context.Context) {
-	t.mu.Lock()
-	recent := time.Since(t.readAt) < paceFactor*t.saveCost()
+func (st *storage) refreshFromBucket(ctx context.Context) {
+	st.mu.Lock()
+	recent := time.Since(st.readAt) < paceFactor*st.saveCost()
 	if !recent {
-		t.readAt = time.Now()
+		st.readAt = time.Now()
 	}
-	t.mu.Unlock()
+	st.mu.Unlock()
 	if recent {
 		return
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, PeerTimeout)
 	defer cancel()
-	if _, err := access(ctx, t.bucket, func() (bucketCopy, error) { return t.readBucket(ctx) }); err != nil {
-		t.m.bucketFailed(t.id, err)
+	if _, err := access(ctx, st.bucket, func() (bucketCopy, error) { return st.readBucket(ctx) }); err != nil {
+		st.m.bucketFailed(st.id, err)
 	}
 }
 
-// saveCost estimates the CPU time of a save. The caller must hold t.mu.
-func (t *Tenant) saveCost() time.Duration { return time.Duration(t.store.Bytes()) * byteTime }
+// saveCost estimates the CPU time of a save. The caller must hold st.mu.
+func (st *storage) saveCost() time.Duration { return time.Duration(st.store.Bytes()) * byteTime }
 
-// worthSaving reports whether the state has more than alerts without receivers. The caller must hold t.mu.
-func (t *Tenant) worthSaving() bool {
-	return t.store.Config() != nil || t.store.Silences.Len() > 0 || t.m.fallback.Operator && t.store.Bytes() > 0
+// worthSaving reports whether the state has more than alerts without receivers. The caller must hold st.mu.
+func (st *storage) worthSaving() bool {
+	return st.store.Config() != nil || st.store.Silences.Len() > 0 || st.m.fallback.Operator && st.store.Bytes() > 0
 }
 
-// scheduleSave requests a save. A large state waits for longer than delay. The caller must hold t.mu.
-func (t *Tenant) scheduleSave(delay time.Duration) {
-	t.schedule(&t.saveJob, max(delay, time.Until(t.savedAt.Add(max(saveDelay, saveSpacing*t.saveCost())))))
+// follow schedules a save after a change of the store. The caller must hold st.mu.
+func (st *storage) follow(c state.Change) {
+	if c.NeedsSaving() {
+		st.diskOutdated = true
+		st.scheduleSave(saveDelay)
+	}
+}
+
+// scheduleSave requests a save. A large state waits for longer than delay. The caller must hold st.mu.
+func (st *storage) scheduleSave(delay time.Duration) {
+	st.saveJob.schedule(max(delay, time.Until(st.savedAt.Add(max(saveDelay, saveSpacing*st.saveCost())))))
 }
 
 // saveChanges brings the local copy and the bucket up to date. It schedules a retry if that fails.
-func (t *Tenant) saveChanges(ctx context.Context) {
-	t.updateDisk(ctx)
-	t.updateBucket(ctx)
+func (st *storage) saveChanges(ctx context.Context) {
+	st.updateDisk(ctx)
+	st.updateBucket(ctx)
 }
 
-func (t *Tenant) updateDisk(ctx context.Context) {
-	t.mu.Lock()
-	t.savedAt = time.Now()
-	needed := t.diskOutdated
-	t.mu.Unlock()
+func (st *storage) updateDisk(ctx context.Context) {
+	st.mu.Lock()
+	st.savedAt = time.Now()
+	needed := st.diskOutdated
+	st.mu.Unlock()
 	if needed {
-		_ = t.accessFile(ctx, t.writeFile) // accessFile reports the error.
+		_ = st.accessFile(ctx, st.writeFile) // accessFile reports the error.
 	}
 }
 
-func (t *Tenant) updateBucket(ctx context.Context) {
-	t.mu.Lock()
-	needed := t.unsaved && t.worthSaving() || !t.verifyAt.IsZero() && time.Until(t.verifyAt) <= 0
-	if !needed && !t.verifyAt.IsZero() {
-		t.scheduleSave(time.Until(t.verifyAt))
+func (st *storage) updateBucket(ctx context.Context) {
+	st.mu.Lock()
+	needed := st.unsaved && st.worthSaving() || !st.verifyAt.IsZero() && time.Until(st.verifyAt) <= 0
+	if !needed && !st.verifyAt.IsZero() {
+		st.scheduleSave(time.Until(st.verifyAt))
 	}
-	t.mu.Unlock()
+	st.mu.Unlock()
 	if needed {
-		_ = t.saveToBucket(ctx) // saveToBucket reports the error.
+		_ = st.saveToBucket(ctx) // saveToBucket reports the error.
 	}
 }
 
 // saveToBucket merges the tenant's objects, and replaces them if they lack a change. After a failure, it logs the
 // error and schedules a retry.
-func (t *Tenant) saveToBucket(ctx context.Context) (err error) {
+func (st *storage) saveToBucket(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, saveTimeout)
 	defer cancel()
-	err = t.bucket.do(ctx, func() error { return t.replaceObjects(ctx) })
+	err = st.bucket.do(ctx, func() error { return st.replaceObjects(ctx) })
 	if err != nil {
-		t.m.bucketFailed(t.id, err)
+		st.m.bucketFailed(st.id, err)
 	}
 
-	t.mu.Lock()
-	defer t.mu.Unlock()
+	st.mu.Lock()
+	defer st.mu.Unlock()
 	switch {
-	case err == nil, t.deleting:
-		t.setFault(faultStorage, nil)
+	case err == nil, st.deleting:
+		st.setFault(faultStorage, nil)
 		return err
 	case errors.Is(err, errCorrupt):
-		t.setFault(faultStorage, err)
-	case t.worthSaving(): // Tenants see the text, so it omits the cause.
-		t.setFault(faultStorage, errors.New("recent changes are not stored in the bucket yet"))
+		st.setFault(faultStorage, err)
+	case st.worthSaving(): // Tenants see the text, so it omits the cause.
+		st.setFault(faultStorage, errors.New("recent changes are not stored in the bucket yet"))
 	}
-	t.verifyAt = time.Now()
-	t.scheduleSave(retryDelay)
+	st.verifyAt = time.Now()
+	st.scheduleSave(retryDelay)
 	return err
 }
 
-func (t *Tenant) replaceObjects(ctx context.Context) error {
-	charge := t.NewCharge(memaccount.Requests)
+func (st *storage) replaceObjects(ctx context.Context) error {
+	charge := st.NewCharge(memaccount.Requests)
 	defer charge.Release()
-	t.mu.Lock()
-	charge.Force(saveCopies * t.store.Bytes()) // Acknowledged changes must be saved.
-	t.mu.Unlock()
-	stored, err := t.readBucket(ctx)
+	st.mu.Lock()
+	charge.Force(saveCopies * st.store.Bytes()) // Acknowledged changes must be saved.
+	st.mu.Unlock()
+	stored, err := st.readBucket(ctx)
 	if err != nil {
 		return err
 	}
 
-	t.mu.Lock()
-	corrupt, snapshot, size := t.corrupt, t.snapshot(), t.store.Bytes()
-	needed := t.worthSaving() && (t.unsaved || t.store.HasNewerSettings(&stored.store))
-	t.unsaved, t.verifyAt = false, time.Time{}
-	t.mu.Unlock()
+	st.mu.Lock()
+	corrupt, snapshot, size := st.corrupt, st.snapshot(), st.store.Bytes()
+	needed := st.worthSaving() && (st.unsaved || st.store.HasNewerSettings(&stored.store))
+	st.unsaved, st.verifyAt = false, time.Time{}
+	st.mu.Unlock()
 	switch {
 	case corrupt:
 		return errCorrupt // A write would delete the evidence.
@@ -272,14 +314,14 @@ func (t *Tenant) replaceObjects(ctx context.Context) error {
 	}
 
 	snapshot.Complete = true // The new object supersedes any unreadable one.
-	err = t.m.objects.Replace(ctx, t.id, stored.listing, snapshot, stored.deletedAt)
-	t.mu.Lock()
-	defer t.mu.Unlock()
+	err = st.m.objects.Replace(ctx, st.id, stored.listing, snapshot, stored.deletedAt)
+	st.mu.Lock()
+	defer st.mu.Unlock()
 	if err != nil {
-		t.unsaved = true
+		st.unsaved = true
 		return err
 	}
-	t.seenCopy = snapshot.SavedAt
-	t.merge(state.State{Complete: true})
+	st.seenCopy = snapshot.SavedAt
+	st.merge(state.State{Complete: true})
 	return nil
 }

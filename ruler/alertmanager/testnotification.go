@@ -27,8 +27,8 @@ func (t *Tenant) SendTest(
 ) ([]*state.Delivery, error) {
 	t.mu.Lock()
 	if config == nil {
-		config = t.planner().Config()
-		private = t.active.source != nil && t.active.source.Private
+		config = t.sender.planner().Config()
+		private = t.sender.active.source != nil && t.sender.active.source.Private
 	}
 	err := t.admitTest(config, receiver)
 	t.mu.Unlock()
@@ -43,7 +43,7 @@ func (t *Tenant) SendTest(
 	test := alert.New(model.Alert{Labels: lset, Annotations: annotations, StartsAt: now}, now, false)
 	rows := []*state.Delivery{}
 	for _, in := range config.Integrations[receiver] {
-		row, result := t.send(ctx, plan.Notification{
+		row, result := t.sender.send(ctx, plan.Notification{
 			Route: config.Root, GroupLabels: lset, Integration: &in, Reason: notify.ReasonFirstNotification,
 			Alerts: alert.AlertSlice{test}, Entry: state.Entry{Firing: []model.Fingerprint{test.Fingerprint()}},
 		}, config, private)
