@@ -53,7 +53,7 @@ type outage struct{ start, end time.Time }
 
 // outageTracker records recent write outages, and decides which rule evaluations must wait because
 // their input samples may not have arrived yet. It is safe for concurrent use. See
-// docs/decisions/0030-rules-wait-for-ingestion.md.
+// docs/concepts/rules.md#write-outages.
 type outageTracker struct {
 	exemptTenant string
 	log          *slog.Logger

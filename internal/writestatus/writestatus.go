@@ -1,7 +1,7 @@
 // Package writestatus records when a distributor could not accept writes, and how far clients have
 // resent their backlog since. Distributors use Tracker and Uptime to produce a Report. Rulers
 // combine the reports with Merge to decide when the samples for an evaluation have arrived. See
-// docs/decisions/0030-rules-wait-for-ingestion.md.
+// docs/concepts/rules.md#write-outages.
 package writestatus
 
 import (
