@@ -236,13 +236,7 @@ func (f *Files) reloadFile(name string) (changed bool) {
 	for _, g := range groups {
 		next = append(next, Group{Namespace: name, RuleGroup: g})
 	}
-	next = revise(file.groups, next, changedAt)
-	if !f.started || file.err != nil && len(file.groups) == 0 {
-		for i := range next {
-			next[i].FirstVersion = false // The group may have existed before this process started.
-		}
-	}
-	file.groups, file.err = next, nil
+	file.groups, file.err = revise(file.groups, next, changedAt), nil
 	return true
 }
 

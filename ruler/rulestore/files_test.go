@@ -38,7 +38,6 @@ func TestFiles(t *testing.T) {
 	require.Equal(t, []string{file("a.yml") + "/one", file("a.yml") + "/two", file("b.yml") + "/one"}, names(first))
 	require.Equal(t, 1, changes)
 	require.Zero(t, first.Groups[0].ChangedAt, "evaluations that were missed before the start are replayed")
-	require.False(t, first.Groups[0].FirstVersion, "the group may have alerts from before the start")
 	require.Same(t, first, reloadTwice())
 	require.NoError(t, f.Check())
 	sets, err := f.Sets(t.Context())
@@ -110,24 +109,4 @@ func TestSecondYAMLDocumentLogsWarning(t *testing.T) {
 	require.Equal(t, []string{name + "/one"}, names(f.current()))
 	require.Contains(t, log.String(), "only the first document")
 	require.Contains(t, log.String(), name)
-}
-
-func TestGroupsOfRepairedFileAreNoFirstVersions(t *testing.T) {
-	dir := t.TempDir()
-	write := func(name, text string) {
-		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
-	}
-	write("a.yml", "groups: [")
-	f := NewFiles("t", []string{filepath.Join(dir, "*.yml")}, expressions(), discardLogger(), nil)
-	f.reload()
-
-	write("a.yml", "groups: [{name: repaired, rules: []}]")
-	write("b.yml", "groups: [{name: new, rules: []}]")
-	f.reload()
-	f.reload()
-	set, err := f.Get(t.Context(), "t")
-	require.NoError(t, err)
-	require.Len(t, set.Groups, 2)
-	require.False(t, set.Groups[0].FirstVersion, "the group may have alerts from before the start")
-	require.True(t, set.Groups[1].FirstVersion)
 }

@@ -154,7 +154,7 @@ func (s *Set) partial() bool {
 // omit is a groupFilter that keeps only the identity of each group.
 func omit(g Group, _ []byte) Group {
 	return Group{
-		Namespace: g.Namespace, ChangedAt: g.ChangedAt, FirstVersion: g.FirstVersion, OmittedBytes: g.Bytes(),
+		Namespace: g.Namespace, ChangedAt: g.ChangedAt, OmittedBytes: g.Bytes(),
 		RuleGroup: rulefmt.RuleGroup{Name: g.Name},
 	}
 }

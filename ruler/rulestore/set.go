@@ -33,15 +33,13 @@ type Group struct {
 	// ChangedAt is when this definition was stored, in milliseconds since the Unix epoch, or 0 if
 	// that is unknown. The definition is not evaluated for earlier times.
 	ChangedAt int64 `json:"changed_at,omitempty"`
-	// FirstVersion is true if the group is known not to have existed before ChangedAt. It then has no earlier alerts.
-	FirstVersion bool `json:"first_version,omitempty"`
 	// SourceTenants lists the tenants that the rules read, as the client has sent them. If it is empty,
 	// the rules read their own tenant.
 	SourceTenants []string `json:"source_tenants,omitempty"`
 	// BuiltIn is true for a group that is part of the program. It is not charged to a memory account.
 	BuiltIn bool `json:"-"`
 	// OmittedBytes is the size of a stored group that does not fit into the tenant's memory account, and
-	// otherwise 0. Such a Group has only its names, ChangedAt and FirstVersion.
+	// otherwise 0. Such a Group has only its names and ChangedAt.
 	OmittedBytes int64 `json:"-"`
 
 	rulefmt.RuleGroup
@@ -86,7 +84,6 @@ func (s Spec) In(namespace string) Group {
 type storedGroup struct {
 	Namespace     string   `json:"namespace"`
 	ChangedAt     int64    `json:"changed_at,omitempty"`
-	FirstVersion  bool     `json:"first_version,omitempty"`
 	SourceTenants []string `json:"source_tenants,omitempty"` // since format 2
 	groupFields
 	Rules []storedRule `json:"rules"`
@@ -120,7 +117,7 @@ func (g Group) MarshalJSON() ([]byte, error) {
 		return nil, err
 	}
 	s := storedGroup{
-		Namespace: g.Namespace, ChangedAt: g.ChangedAt, FirstVersion: g.FirstVersion, SourceTenants: g.SourceTenants,
+		Namespace: g.Namespace, ChangedAt: g.ChangedAt, SourceTenants: g.SourceTenants,
 		groupFields: groupFields(g.RuleGroup), Rules: []storedRule{},
 	}
 	for _, r := range g.RuleGroup.Rules {
@@ -136,7 +133,7 @@ func (g *Group) UnmarshalJSON(data []byte) error {
 		return err
 	}
 	*g = Group{
-		Namespace: s.Namespace, ChangedAt: s.ChangedAt, FirstVersion: s.FirstVersion, SourceTenants: s.SourceTenants,
+		Namespace: s.Namespace, ChangedAt: s.ChangedAt, SourceTenants: s.SourceTenants,
 		RuleGroup: rulefmt.RuleGroup(s.groupFields),
 	}
 	// Stays nil if there are no rules, as in the original group.
@@ -160,7 +157,7 @@ func find(groups []Group, namespace, name string) int {
 
 // revise prepares an updated list of rule groups ("next") to replace the previous list ("old"). It
 // returns a copy of the updated list, sorted by namespace. New and modified groups get changedAt as
-// their modification time, and unchanged groups keep their previous time. It also sets FirstVersion.
+// their modification time, and unchanged groups keep their previous time.
 func revise(old, next []Group, changedAt int64) []Group {
 	before := make(map[groupID]*Group, len(old))
 	for i := range old {
@@ -172,10 +169,9 @@ func revise(old, next []Group, changedAt int64) []Group {
 		g := &next[i]
 		if previous := before[g.id()]; previous != nil &&
 			reflect.DeepEqual(previous.Spec(), g.Spec()) {
-			g.ChangedAt, g.FirstVersion = previous.ChangedAt, previous.FirstVersion
+			g.ChangedAt = previous.ChangedAt
 		} else {
-			// A group that already has a modification time is a copy from another bucket, and may have alerts.
-			g.ChangedAt, g.FirstVersion = changedAt, previous == nil && g.ChangedAt == 0
+			g.ChangedAt = changedAt
 		}
 	}
 	slices.SortStableFunc(next, func(a, b Group) int { return cmp.Compare(a.Namespace, b.Namespace) })

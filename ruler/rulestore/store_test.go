@@ -7,7 +7,6 @@ import (
 	"os"
 	"path"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -441,36 +440,17 @@ func TestSets(t *testing.T) {
 	require.ErrorIs(t, err, context.Canceled)
 }
 
-func TestOnlyNewGroupsAreFirstVersions(t *testing.T) {
-	bkt := faultbucket.New(t, bucket.NewInMemory(), nil)
-	firstVersions := func(tenantID string, g Group) (first []bool) {
-		_, err := newStore(bkt).Update(t.Context(), tenantID, func(groups []Group) ([]Group, error) {
-			if i := find(groups, g.Namespace, g.Name); i >= 0 {
-				return slices.Replace(groups, i, i+1, g), nil
-			}
-			return append(groups, g), nil
-		})
-		require.NoError(t, err)
-		set, err := newStore(bkt).Get(t.Context(), tenantID)
-		require.NoError(t, err)
-		for _, g := range set.Groups {
-			first = append(first, g.FirstVersion)
-		}
-		return first
-	}
-	require.Equal(t, []bool{true}, firstVersions("t", group("n", "a", "up")))
-	require.Equal(t, []bool{true, true}, firstVersions("t", group("n", "b", "up")))
-	require.Equal(t, []bool{false, true}, firstVersions("t", group("n", "a", "up == 0")))
-	require.Equal(t, []bool{false, true, true}, firstVersions("t", group("n", "c", "up")))
-
-	copied := store(t, newStore(bkt), "source", group("n", "a", "up")).Groups[0]
-	require.Equal(t, []bool{false}, firstVersions("destination", copied))
+// Stored groups can have the field first_version, which has no meaning.
+func TestGroupWithFirstVersionOpens(t *testing.T) {
+	var g Group
+	require.NoError(t, g.UnmarshalJSON([]byte(`{"namespace":"n","changed_at":5,"first_version":true,"name":"g"}`)))
+	require.Equal(t, Group{Namespace: "n", ChangedAt: 5, RuleGroup: rulefmt.RuleGroup{Name: "g"}}, g)
 }
 
 // The stored JSON format must stay stable, because later releases read it.
 func TestStoredFormat(t *testing.T) {
 	offset := model.Duration(0)
-	g := Group{Namespace: "n", ChangedAt: 5, FirstVersion: true, RuleGroup: rulefmt.RuleGroup{
+	g := Group{Namespace: "n", ChangedAt: 5, RuleGroup: rulefmt.RuleGroup{
 		Name:        "g",
 		Interval:    model.Duration(time.Minute),
 		QueryOffset: &offset,
@@ -491,7 +471,7 @@ func TestStoredFormat(t *testing.T) {
 	data, err := g.MarshalJSON()
 	require.NoError(t, err)
 	require.JSONEq(t,
-		`{"namespace":"n","changed_at":5,"first_version":true,"name":"g","interval":"1m","query_offset":"0s",`+
+		`{"namespace":"n","changed_at":5,"name":"g","interval":"1m","query_offset":"0s",`+
 			`"limit":3,"labels":{"a":"b"},`+
 			`"rules":[{"record":"r","expr":"up"},{"alert":"A","expr":"up == 0","for":"1m30s","keep_firing_for":"1h",`+
 			`"labels":{"severity":"page"},"annotations":{"summary":"é \n{{ $value }}"}}]}`, string(data))

@@ -37,7 +37,7 @@ func (c *copier) copyRules(ctx context.Context, tenantID string, p *plan) error 
 	}
 
 	equal := slices.EqualFunc(from.Groups, to.Groups, func(a, b rulestore.Group) bool {
-		a.ChangedAt, a.FirstVersion = b.ChangedAt, b.FirstVersion
+		a.ChangedAt = b.ChangedAt
 		return reflect.DeepEqual(a, b)
 	})
 	copied := to.Version <= c.record.RulesVersion
