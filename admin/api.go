@@ -62,7 +62,7 @@ type Process struct {
 	TokenUses *auth.UseFile // nil without a credentials file
 	Members   *memberrpc.Node
 	Monitor   *health.Monitor
-	Limits    *tenant.Limits
+	Limits    tenant.LimitsSource
 	Accounts  *memaccount.Accounts
 	Cluster   compactor.Cluster
 	// Gossip and Peers are nil on a single node.

@@ -97,17 +97,17 @@ func (a *API) collectBlockState(ctx context.Context, id string) (compactor.Inven
 	cluster, params := a.proc.Cluster, url.Values{"tenant": {id}}
 	known := compactor.InventoryInput{DeletionDelay: a.proc.DeletionDelay, Limits: plan.Limits{
 		ShippedUpTo:          cluster.ShippedUpTo(),
-		OutOfOrderTimeWindow: a.proc.Limits.OutOfOrderTimeWindow(id),
-		Retention:            a.proc.Limits.RetentionPeriod(id),
-		RetentionRules:       a.proc.Limits.RetentionRules(id),
-		RetentionGracePeriod: a.proc.Limits.RetentionGracePeriod(id),
+		OutOfOrderTimeWindow: a.proc.Limits.For(id).OutOfOrderTimeWindow,
+		Retention:            a.proc.Limits.For(id).RetentionPeriod,
+		RetentionRules:       a.proc.Limits.For(id).RetentionRules,
+		RetentionGracePeriod: a.proc.Limits.For(id).RetentionGracePeriod,
 		Replicas:             cluster.Replicas(),
 		RewriteDelay:         plan.DefaultRewriteDelay,
-		Unpack:               a.proc.Limits.UnpackBlocks(id),
+		Unpack:               a.proc.Limits.For(id).UnpackBlocks,
 	}}
 	known.Limits.ShardSeries = plan.DefaultShardSeries
-	known.Limits.RollupInterval = a.proc.Limits.RollupInterval(id)
-	known.Limits.PackAfter = a.proc.Limits.PackBlocksAfter(id)
+	known.Limits.RollupInterval = a.proc.Limits.For(id).RollupInterval
+	known.Limits.PackAfter = a.proc.Limits.For(id).PackBlocksAfter
 
 	unshipped, missing := memberrpc.CallAll(ctx, a.proc.Members, unshippedMethod, params, ring.RoleIngester)
 	for _, h := range unshipped {

@@ -95,7 +95,9 @@ func (a *API) DataHealth(ctx context.Context, r *http.Request, tenantID string) 
 	if len(missing) == 0 {
 		missing = missingUsage
 	}
-	h := DataHealth{ID: tenantID, Usage: used[0], HealthAlerts: a.proc.Limits.HealthAlerts(tenantID), Missing: missing}
+	h := DataHealth{
+		ID: tenantID, Usage: used[0], HealthAlerts: a.proc.Limits.For(tenantID).HealthAlerts, Missing: missing,
+	}
 	var history []datahealth.Client
 	for _, report := range o.Reports { // While the ownership moves, two rulers can report.
 		if len(report.History) > len(history) {

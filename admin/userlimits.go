@@ -49,11 +49,11 @@ func (a *API) ServeUserLimits(w http.ResponseWriter, r *http.Request) {
 		errkind.WriteError(w, err)
 		return
 	}
-	v := a.proc.Limits.Values(id)
+	v := a.proc.Limits.For(id)
 	errkind.WriteJSON(w, http.StatusOK, userLimits{
-		RetentionSeconds:       int64(v.RetentionPeriod.Seconds()),
+		RetentionSeconds:       int64(v.Values.RetentionPeriod.Seconds()),
 		IngestionRate:          v.IngestionRate,
-		IngestionBurstSize:     a.proc.Limits.IngestionBurstSize(id),
+		IngestionBurstSize:     v.IngestionBurstSize,
 		MaxSeries:              v.MaxGlobalSeriesPerUser,
 		MaxExemplars:           v.MaxExemplarsPerUser,
 		MaxFetchedSeries:       v.MaxFetchedSeriesPerQuery,
@@ -77,7 +77,7 @@ func (a *API) ServeUserLimits(w http.ResponseWriter, r *http.Request) {
 		MaxQueryLengthSeconds:       int64(v.MaxQueryLength.Seconds()),
 		RuleQueryOffsetSeconds:      int64(v.RuleQueryOffset.Seconds()),
 
-		RetentionRules:     max(0, len(a.proc.Limits.RetentionRules(id).List())-1),
-		BlockReplicaLabels: a.proc.Limits.BlockLabels(id).Replica,
+		RetentionRules:     max(0, len(v.RetentionRules.List())-1),
+		BlockReplicaLabels: v.BlockLabels.Replica,
 	})
 }

@@ -30,26 +30,6 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Limits provides the per-tenant settings of the compactor. The compactor reads them on every use,
-// so they may change at runtime.
-type Limits interface {
-	// RetentionPeriod returns the longest time for which any series is kept. 0 means forever.
-	RetentionPeriod(tenantID string) time.Duration
-	// RetentionRules give some series a shorter retention period. The result may be nil.
-	RetentionRules(tenantID string) *tenant.RetentionRules
-	// RetentionGracePeriod returns how long blocks stay in the manifest after they exceed RetentionPeriod.
-	RetentionGracePeriod(tenantID string) time.Duration
-	// OutOfOrderTimeWindow returns the maximum age of an accepted sample, relative to the tenant's
-	// newest sample.
-	OutOfOrderTimeWindow(tenantID string) time.Duration
-	// RollupInterval returns the interval that rollups summarize. 0 disables rollups.
-	RollupInterval(tenantID string) time.Duration
-	// PackBlocksAfter returns the age at which blocks are packed. 0 means never.
-	PackBlocksAfter(tenantID string) time.Duration
-	// UnpackBlocks reports whether packed blocks must be rewritten as plain blocks.
-	UnpackBlocks(tenantID string) bool
-}
-
 // Cluster lets the compactor look up which process compacts a tenant, up to what time the ingesters
 // have uploaded their samples, and the replication factor.
 type Cluster interface {
@@ -79,7 +59,7 @@ type Compactor struct {
 // list of blocks and notifies the compactor when a list changes. All components of this process
 // must share that manifest.Owner, so that the compactor is notified of their changes.
 func New(
-	cfg Config, opts Options, bkt bucket.Bucket, manifests *manifest.Owner, limits Limits, cluster Cluster,
+	cfg Config, opts Options, bkt bucket.Bucket, manifests *manifest.Owner, limits tenant.LimitsSource, cluster Cluster,
 	now func() time.Time, log *slog.Logger, reg prometheus.Registerer,
 ) (*Compactor, error) {
 	if err := cfg.Validate(); err != nil {

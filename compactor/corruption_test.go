@@ -30,6 +30,7 @@ import (
 	"github.com/duramendb/duramen/compactor/plan"
 	"github.com/duramendb/duramen/compactor/repair"
 	"github.com/duramendb/duramen/internal/memory"
+	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/blockgen"
 	"github.com/duramendb/duramen/test/samples"
 )
@@ -169,11 +170,6 @@ func readReports(t *testing.T, bkt bucket.Bucket, tenantID string) (all []repair
 	return all
 }
 
-type noFetchLimits struct{}
-
-func (noFetchLimits) MaxFetchedSeriesPerQuery(string) int       { return 0 }
-func (noFetchLimits) MaxFetchedChunkBytesPerQuery(string) int64 { return 0 }
-
 // samplesOf reads all samples of the manifest's blocks through the query path.
 func samplesOf(t *testing.T, bkt bucket.Bucket, m *manifest.Manifest) ledger {
 	t.Helper()
@@ -181,7 +177,7 @@ func samplesOf(t *testing.T, bkt bucket.Bucket, m *manifest.Manifest) ledger {
 	sidecars := indexbuild.New(indexbuild.Config{Dir: t.TempDir()}, bkt, nil, time.Now, log, nil)
 	cfg := reader.Config{ParallelBlocks: 4, DirectoryCacheBytes: 1 << 20, PageCacheBytes: 1 << 20}
 	local, err := reader.NewBucketSource(cfg, sidecars.Bucket(), sidecars, nil,
-		memory.NewPool(memory.PoolConfig{Bytes: 64 << 20}, nil), noFetchLimits{}, log, nil)
+		memory.NewPool(memory.PoolConfig{Bytes: 64 << 20}, nil), &tenant.Limits{}, log, nil)
 	require.NoError(t, err)
 	rd := reader.New(local)
 	defer func() {

@@ -9,6 +9,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/compactor/merge"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // env holds the settings and dependencies that all parts of a Compactor use. It does not change after New.
@@ -17,7 +18,7 @@ type env struct {
 	opts      Options
 	bkt       bucket.Bucket
 	manifests *manifest.Owner
-	limits    Limits
+	limits    tenant.LimitsSource
 	cluster   Cluster
 	now       func() time.Time
 	log       *slog.Logger

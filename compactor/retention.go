@@ -42,11 +42,11 @@ type expirer struct {
 // before the grace period ends. This does not apply to a tenant with retention rules, because one
 // mistyped keep can expire all of its old blocks.
 func (e *expirer) expire(ctx context.Context, t *tenantState, before *manifest.Manifest) (*manifest.Manifest, error) {
-	retained, grace := int64(math.MinInt64), e.limits.RetentionGracePeriod(t.id)
-	if retention := e.limits.RetentionPeriod(t.id); retention > 0 {
+	retained, grace := int64(math.MinInt64), e.limits.For(t.id).RetentionGracePeriod
+	if retention := e.limits.For(t.id).RetentionPeriod; retention > 0 {
 		retained = e.now().Add(-retention).UnixMilli()
 	}
-	mayDropEarly := e.opts.BucketDir != "" && e.limits.RetentionRules(t.id) == nil
+	mayDropEarly := e.opts.BucketDir != "" && e.limits.For(t.id).RetentionRules == nil
 	m, err := e.markExpired(ctx, t, before, retained, grace)
 	if err != nil {
 		return m, err
@@ -101,7 +101,7 @@ func (e *expirer) markExpired(
 	t.expiryCheckedAt = now
 
 	notes, due := expiry(m, retained, t.expiryElapsed, grace)
-	seriesNotes, seriesDue := seriesExpiry(m, e.limits.RetentionRules(t.id), now, t.expiryElapsed, grace)
+	seriesNotes, seriesDue := seriesExpiry(m, e.limits.For(t.id).RetentionRules, now, t.expiryElapsed, grace)
 	notes, due = append(notes, seriesNotes...), due || seriesDue
 	if len(notes) > 0 && !due {
 		return m, nil
@@ -205,7 +205,7 @@ func (e *expirer) drop(
 
 	for _, b := range expired {
 		e.log.Info("block expired", "tenant", m.Tenant, "block", b.ULID, "min_time", time.UnixMilli(b.MinTime).UTC(),
-			"max_time", time.UnixMilli(b.MaxTime).UTC(), "retention", e.limits.RetentionPeriod(m.Tenant))
+			"max_time", time.UnixMilli(b.MaxTime).UTC(), "retention", e.limits.For(m.Tenant).RetentionPeriod)
 	}
 	e.metrics.expired.Add(float64(len(expired)))
 	return e.known(m), nil

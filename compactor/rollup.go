@@ -43,7 +43,7 @@ func (r *runner) buildRollup(ctx context.Context, a *jobRun, job *plan.Job, inte
 // dropDisabledRollups removes all rollups of a tenant that has disabled them. It returns the latest known
 // manifest, even on error.
 func (s *scanner) dropDisabledRollups(ctx context.Context, m *manifest.Manifest) (*manifest.Manifest, error) {
-	if len(m.Rollups) == 0 || m.Deleting() || s.limits.RollupInterval(m.Tenant) != 0 {
+	if len(m.Rollups) == 0 || m.Deleting() || s.limits.For(m.Tenant).RollupInterval != 0 {
 		return m, nil
 	}
 	for i := range m.Rollups {

@@ -306,18 +306,18 @@ func (s *scanner) forgetDeletions(ctx context.Context, m *manifest.Manifest) (*m
 func (s *scanner) planLimits(t *tenantState) plan.Limits {
 	l := plan.Limits{
 		ShippedUpTo:          s.cluster.ShippedUpTo(),
-		OutOfOrderTimeWindow: s.limits.OutOfOrderTimeWindow(t.id),
-		Retention:            s.limits.RetentionPeriod(t.id),
-		RetentionGracePeriod: s.limits.RetentionGracePeriod(t.id),
+		OutOfOrderTimeWindow: s.limits.For(t.id).OutOfOrderTimeWindow,
+		Retention:            s.limits.For(t.id).RetentionPeriod,
+		RetentionGracePeriod: s.limits.For(t.id).RetentionGracePeriod,
 		Replicas:             s.cluster.Replicas(),
 		MaxIndexBytes:        s.cfg.MaxIndexBytes,
 		RewriteDelay:         s.opts.RewriteDelay,
-		RollupInterval:       s.limits.RollupInterval(t.id),
+		RollupInterval:       s.limits.For(t.id).RollupInterval,
 		Failed:               map[string]string{},
 		Excluded:             map[ulid.ULID]string{},
 	}
 	l.ShardSeries = s.cfg.ShardSeries
-	l.PackAfter, l.Unpack = s.limits.PackBlocksAfter(t.id), s.limits.UnpackBlocks(t.id)
+	l.PackAfter, l.Unpack = s.limits.For(t.id).PackBlocksAfter, s.limits.For(t.id).UnpackBlocks
 	if s.opts.Ordinals != nil {
 		l.Ordinals = s.opts.Ordinals()
 	}
@@ -326,7 +326,7 @@ func (s *scanner) planLimits(t *tenantState) plan.Limits {
 	}
 
 	now := s.now()
-	if rules := s.limits.RetentionRules(t.id); rules != nil && s.opts.ClockCheck.Trusts(now) {
+	if rules := s.limits.For(t.id).RetentionRules; rules != nil && s.opts.ClockCheck.Trusts(now) {
 		l.RetentionRules = rules
 	}
 	if l.PackAfter > 0 && !s.opts.ClockCheck.Trusts(now) {

@@ -48,8 +48,8 @@ func (w *rulesFixture) setRules(list string, period time.Duration) {
 	limits := tenant.StaticLimits(tenant.Values{
 		RetentionPeriod: period, RetentionBySelector: tenant.RetentionList("[" + list + "]"),
 	})
-	w.limits.rules.Store(limits.RetentionRules("acme"))
-	w.limits.setRetention("acme", limits.RetentionPeriod("acme"))
+	w.limits.rules.Store(limits.For("acme").RetentionRules)
+	w.limits.setRetention("acme", limits.For("acme").RetentionPeriod)
 }
 
 // seriesAfter advances the fake clock, and returns the number of stored series.

@@ -73,8 +73,8 @@ func graceStartAge(rules *tenant.RetentionRules, stage *tenant.RetentionStage, g
 // hold t.scanLock.
 func (e *expirer) reportSuddenExpiries(t *tenantState, m *manifest.Manifest) {
 	limits := plan.Limits{
-		Retention: e.limits.RetentionPeriod(t.id), RetentionRules: e.limits.RetentionRules(t.id),
-		RetentionGracePeriod: e.limits.RetentionGracePeriod(t.id),
+		Retention: e.limits.For(t.id).RetentionPeriod, RetentionRules: e.limits.For(t.id).RetentionRules,
+		RetentionGracePeriod: e.limits.For(t.id).RetentionGracePeriod,
 	}
 	found := findSuddenExpiries(m, limits, e.now().UnixMilli(), t.suddenExpiries)
 	if len(found) > len(t.suddenExpiries) {

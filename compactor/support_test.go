@@ -144,28 +144,20 @@ type fakeLimits struct {
 	rollups   atomic.Int64 // a time.Duration
 }
 
-func (l *fakeLimits) RetentionPeriod(tenantID string) time.Duration {
+func (l *fakeLimits) For(tenantID string) *tenant.Limits {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.retention[tenantID]
+	return &tenant.Limits{RetentionPeriod: l.retention[tenantID], RetentionRules: l.rules.Load(), Values: tenant.Values{
+		OutOfOrderTimeWindow: 3 * time.Hour, RetentionGracePeriod: l.grace, UnpackBlocks: l.unpack.Load(),
+		PackBlocksAfter: time.Duration(l.packAfter.Load()), RollupInterval: time.Duration(l.rollups.Load()),
+	}}
 }
-
-func (l *fakeLimits) RetentionRules(string) *tenant.RetentionRules { return l.rules.Load() }
 
 func (l *fakeLimits) setRetention(tenantID string, d time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.retention = map[string]time.Duration{tenantID: d}
 }
-
-func (l *fakeLimits) RetentionGracePeriod(string) time.Duration { return l.grace }
-
-func (l *fakeLimits) OutOfOrderTimeWindow(string) time.Duration { return 3 * time.Hour }
-
-func (l *fakeLimits) PackBlocksAfter(string) time.Duration { return time.Duration(l.packAfter.Load()) }
-func (l *fakeLimits) UnpackBlocks(string) bool             { return l.unpack.Load() }
-
-func (l *fakeLimits) RollupInterval(string) time.Duration { return time.Duration(l.rollups.Load()) }
 
 // fakeCluster is a cluster whose ingesters have uploaded all their samples.
 type fakeCluster struct {

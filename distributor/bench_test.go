@@ -126,7 +126,7 @@ func acceptWithoutAlloc(_ context.Context, _ string, b *ingesterapi.Batch, r *in
 
 func benchmarkPush(b *testing.B, f format, series int, rules ...*relabel.Config) {
 	l := permissiveLimits()
-	l.relabeling = rules
+	l.MetricRelabelConfigs = rules
 	d, _ := newTestDistributor(b, pusherFunc(acceptWithoutAlloc), l)
 	var bodies [][]byte
 	for from := 0; from < series; from += perRequest {
@@ -171,7 +171,7 @@ func BenchmarkPushHA(b *testing.B) {
 func benchmarkPushHA(b *testing.B, f format, mode string) {
 	l := permissiveLimits()
 	if mode == "disabled" {
-		l.replicaLabel = ""
+		l.HAReplicaLabel = ""
 	}
 	d, _ := newTestDistributor(b, pusherFunc(acceptWithoutAlloc), l)
 	enableHA(b, d, l, func(string) bool { return false })
@@ -221,13 +221,13 @@ func BenchmarkPush1New(b *testing.B) { benchmarkPushNew(b, nil) }
 
 func benchmarkPushNew(b *testing.B, rules []*relabel.Config) {
 	l := permissiveLimits()
-	l.relabeling = rules
+	l.MetricRelabelConfigs = rules
 	d, _ := newTestDistributor(b, pusherFunc(acceptWithoutAlloc), l)
 	body := snappy.Encode(nil, marshal1(b, scrape(perRequest, 0)))
 	b.ReportAllocs()
 	begin := cputime.Used()
 	for b.Loop() {
-		l.epoch++
+		l.Epoch++
 		if err := pushOnce(d, format1, body); err != nil {
 			b.Fatal(err)
 		}

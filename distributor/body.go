@@ -122,7 +122,7 @@ func (r *request) rateLimited(rate float64, wait time.Duration) error {
 	return &errkind.Error{Kind: errkind.Limited, RetryAfter: wait, Err: fmt.Errorf(
 		"ingestion rate limit exceeded (ingestion_rate of %.8g samples per second%s): the tenant is %.0f samples "+
 			"over its ingestion_burst_size of %d; no samples of this request were stored; %s",
-		rate, share, wait.Seconds()*rate, r.d.limits.IngestionBurstSize(r.tenant.id), tenant.RaiseHint)}
+		rate, share, wait.Seconds()*rate, r.limits.IngestionBurstSize, tenant.RaiseHint)}
 }
 
 // overloaded returns an errkind.Unavailable error, which makes the remote-write client retry after

@@ -50,7 +50,7 @@ func (r *request) chargeDropped(now time.Time, samples int) {
 	if samples == 0 {
 		return
 	}
-	rate := r.d.limits.IngestionRate(r.tenant.id)
+	rate := r.d.rateLimit(r.limits)
 	burst := max(rate*droppedBurst.Seconds(), minDroppedBurst)
 	cost := samples + parsedSeriesCost*min(samples, len(r.uncached))
 	if r.tenant.droppedRate.take(now, droppedRateFactor*rate, burst, cost) > 0 {
@@ -89,7 +89,7 @@ func (r *request) chargeBody(err error) {
 	if tokens <= 0 {
 		return
 	}
-	rate := r.d.limits.IngestionRate(r.tenant.id)
+	rate := r.d.rateLimit(r.limits)
 	if rate <= 0 {
 		return
 	}
@@ -99,7 +99,7 @@ func (r *request) chargeBody(err error) {
 	r.tenant.flood.pause(now, time.Duration(seconds*float64(time.Second)))
 	// A rate-limited request takes no tokens. Its retries could otherwise keep the balance negative forever.
 	if kind != errkind.Limited {
-		r.rate().take(now, rate, float64(r.d.limits.IngestionBurstSize(r.tenant.id)), 0) // Refill first.
+		r.rate().take(now, rate, float64(r.limits.IngestionBurstSize), 0) // Refill first.
 		r.rate().refund(-tokens)
 	}
 }

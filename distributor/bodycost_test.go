@@ -24,7 +24,7 @@ import (
 // newRateLimited returns a distributor with a rate and burst of 1,000 samples, and its clock.
 func newRateLimited(t *testing.T) (*Distributor, *time.Time) {
 	limits, now := permissiveLimits(), time.Now()
-	limits.rate, limits.burst, limits.requestBytes = 1000, 1000, 4<<20
+	limits.IngestionRate, limits.IngestionBurstSize, limits.MaxRequestBytes = 1000, 1000, 4<<20
 	d, _ := newTestDistributor(t, pusherFunc(acceptAll), limits)
 	d.now = func() time.Time { return now }
 	return d, &now
@@ -117,7 +117,7 @@ func runRefunded(t *testing.T, limited bool, send func(*haFixture, prompb.TimeSe
 	} {
 		t.Run(name, func(t *testing.T) {
 			runHA(t, func(t *testing.T, f *haFixture) {
-				f.limits.rate, f.limits.burst, f.limits.requestBytes = 1, 2, 4<<20
+				f.limits.IngestionRate, f.limits.IngestionBurstSize, f.limits.MaxRequestBytes = 1, 2, 4<<20
 				prepare(f)
 				send(f, haSeries("prod", "b", 1))
 				response := f.send(currentSeries("__name__", "n")).Body.String()

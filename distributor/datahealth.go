@@ -25,7 +25,7 @@ func (r *request) describeClient(w *clients.Write) {
 	}
 
 	// Some exporters have their own label "cluster". Several series distinguish it from an external label.
-	name, _ := r.d.limits.HALabels(r.tenant.id)
+	name := r.limits.HAClusterLabel
 	for _, i := range [...]int{0, len(r.Labels) / 2, len(r.Labels) - 1} {
 		ls, err := r.parseLabels(r.Labels[i])
 		if err != nil {

@@ -43,7 +43,7 @@ func TestCanceledRequestGetsNoMemory(t *testing.T) {
 	d, _ := newTestDistributor(t, pusherFunc(acceptAll), permissiveLimits())
 	r := d.newRequest(format1)
 	defer r.release()
-	r.tenant = &tenantState{id: "a"}
+	r.tenant, r.limits = &tenantState{id: "a"}, permissiveLimits()
 
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()

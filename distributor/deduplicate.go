@@ -345,7 +345,7 @@ func (r *request) countDropped(i int, verdict hapair.Verdict, n Counts) {
 	case hapair.TooManyClusters:
 		r.reject(ingesterapi.ReasonTooManyHAClusters, n.Samples(), i, func() string {
 			return fmt.Sprintf("%s: the tenant has reached the limit max_ha_clusters of %d HA pairs; the operator "+
-				"can raise it", r.describe(i), r.d.limits.MaxHAClusters(r.tenant.id))
+				"can raise it", r.describe(i), r.limits.MaxHAClusters)
 		})
 	default:
 		r.reject(ingesterapi.ReasonHALeaderUnknown, n.Samples(), i, func() string {

@@ -25,11 +25,12 @@ import (
 	"github.com/duramendb/duramen/distributor/remotewrite"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/ring/memberrpc"
+	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/faketime"
 )
 
 // enableHA connects d to the voter of a single node.
-func enableHA(t testing.TB, d *Distributor, l *testLimits, isDeleting func(string) bool) {
+func enableHA(t testing.TB, d *Distributor, l *tenant.Limits, isDeleting func(string) bool) {
 	members := memberrpc.NewStandalone()
 	voter := hapair.NewVoterService(t.TempDir(), members, nil, isDeleting, l, nil, time.Now,
 		slog.New(slog.DiscardHandler), nil)
@@ -49,7 +50,7 @@ type haFixture struct {
 
 	t        *testing.T
 	format   format
-	limits   *testLimits
+	limits   *tenant.Limits
 	deleting atomic.Bool
 
 	mu     sync.Mutex
@@ -316,7 +317,7 @@ func TestHAReplicaWithWrongClockLosesTheLead(t *testing.T) {
 
 func TestHADuplicatesDoNotCountAgainstRateLimit(t *testing.T) {
 	runHA(t, func(t *testing.T, f *haFixture) {
-		f.limits.rate, f.limits.burst = 0.001, 2
+		f.limits.IngestionRate, f.limits.IngestionBurstSize = 0.001, 2
 		f.requireStored([]string{prodSeries + " 1"}, haSeries("prod", "a", 1))
 		for range 10 {
 			f.requireStored(nil, haSeries("prod", "b", 2))
@@ -353,15 +354,15 @@ func TestHACanBeDisabled(t *testing.T) {
 	runHA(t, func(_ *testing.T, f *haFixture) {
 		f.requireStored([]string{prodSeries + " 1"}, haSeries("prod", "a", 1))
 		f.requireStored(nil, haSeries("prod", "b", 2))
-		f.limits.replicaLabel = ""
-		f.limits.epoch++
+		f.limits.HAReplicaLabel = ""
+		f.limits.Epoch++
 		f.requireStored([]string{`{__name__="m", __replica__="b", cluster="prod"} 2`}, haSeries("prod", "b", 2))
 	})
 }
 
 func TestHARejections(t *testing.T) {
 	runHA(t, func(t *testing.T, f *haFixture) {
-		f.limits.haClusters = 1
+		f.limits.MaxHAClusters = 1
 		f.requireStored([]string{prodSeries + " 1"}, haSeries("prod", "a", 1))
 		for range 2 {
 			long := strings.Repeat("r", 600)

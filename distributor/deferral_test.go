@@ -15,7 +15,7 @@ import (
 func TestDeferredSamplesFailTheRequest(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		limits := permissiveLimits()
-		limits.rate, limits.burst = 0.001, 18
+		limits.IngestionRate, limits.IngestionBurstSize = 0.001, 18
 		deferFirst := func(_ context.Context, _ string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 			r.Floats = len(b.Floats) - 1
 			r.Rejected = []ingesterapi.Rejection{{Reason: ingesterapi.ReasonDeferred, Floats: 1, Samples: []int32{0}}}

@@ -50,6 +50,8 @@ type Options struct {
 	Clock Clock
 	// Clustered means that the system clock is trusted only after another ring member has confirmed it.
 	Clustered bool
+	// Writers returns the number of live instances that share each tenant's rate limit. It is nil on a single node.
+	Writers func() int
 	// HATracker deduplicates HA pairs. If it is nil, they are not deduplicated.
 	HATracker *hapair.Tracker
 	// HAAuditor receives a sample of the series that deduplication drops. It may be nil.
@@ -95,41 +97,13 @@ type CachingPusher interface {
 	SeriesCacheBudget() *tenantcache.Budget
 }
 
-// Limits provides the per-tenant limits of the distributor. Limits can change at runtime, so they
-// must be read when needed and not copied. A value of 0 means no limit, unless noted otherwise.
-type Limits interface {
-	// SeriesRules returns the rules that relabel or drop series. Their results and those of label validation
-	// are cached until the epoch of the rules grows, which happens whenever one of the tenant's limits changes.
-	SeriesRules(tenantID string) tenant.SeriesRules
-	// IngestionRate is the rate limit in samples per second. IngestionBurstSize is the burst size in
-	// samples.
-	IngestionRate(tenantID string) float64
-	IngestionBurstSize(tenantID string) int
-	MaxLabelNamesPerSeries(tenantID string) int
-	MaxLabelBytesPerSeries(tenantID string) int
-	// MaxLabelNameLength and MaxLabelValueLength are in bytes.
-	MaxLabelNameLength(tenantID string) int
-	MaxLabelValueLength(tenantID string) int
-	// MaxRequestBytes is the maximum size of a request body after decompression.
-	MaxRequestBytes(tenantID string) int
-	MaxNativeHistogramBuckets(tenantID string) int
-	// MaxExemplars is 0 if exemplar storage is disabled.
-	MaxExemplars(tenantID string) int
-	// CreationGracePeriod is how far a sample timestamp may be ahead of the local clock.
-	CreationGracePeriod(tenantID string) time.Duration
-	// HALabels returns the labels that identify an HA pair and its replicas. The replica label is ""
-	// if deduplication is disabled.
-	HALabels(tenantID string) (cluster, replica string)
-	MaxHAClusters(tenantID string) int
-}
-
 // Distributor validates write requests, applies per-tenant limits, and pushes the accepted samples
 // to ingesters. It is safe for concurrent use. It starts no goroutines and does not need to be
 // closed.
 type Distributor struct {
 	opts   Options
 	pusher Pusher
-	limits Limits
+	limits tenant.LimitsSource
 	log    *slog.Logger
 	now    func() time.Time
 
@@ -150,7 +124,7 @@ type Distributor struct {
 // New validates cfg and returns a Distributor that forwards incoming samples to the given Pusher.
 // The memory of each request is charged to the "memory" limiter. reg may be nil.
 func New(
-	cfg Config, opts Options, push Pusher, limits Limits, memory *inflight.Limiter, log *slog.Logger,
+	cfg Config, opts Options, push Pusher, limits tenant.LimitsSource, memory *inflight.Limiter, log *slog.Logger,
 	reg prometheus.Registerer,
 ) (*Distributor, error) {
 	if err := cfg.Validate(); err != nil {

@@ -18,8 +18,8 @@ import (
 func (f *haFixture) dropSeries(selectors ...string) {
 	list, err := tenant.NewDropList(selectors...)
 	require.NoError(f.t, err)
-	f.limits.drop = list
-	f.limits.epoch++
+	f.limits.DropSeries = list
+	f.limits.Epoch++
 }
 
 func currentSeries(pairs ...string) prompb.TimeSeries {
@@ -48,7 +48,7 @@ func TestDropSeriesFollowsReloadAndCachesVerdict(t *testing.T) {
 
 func TestDroppedSeriesAreNeitherRejectedNorRateLimited(t *testing.T) {
 	runHA(t, func(t *testing.T, f *haFixture) {
-		f.limits.rate, f.limits.burst, f.limits.names = 1, 2, 3
+		f.limits.IngestionRate, f.limits.IngestionBurstSize, f.limits.MaxLabelNamesPerSeries = 1, 2, 3
 		f.dropSeries("m")
 		tooManyLabels := currentSeries("__name__", "m", "a", "1", "b", "1", "c", "1")
 		for range 10 {
@@ -90,7 +90,7 @@ func TestRuleResultsAreNotDropped(t *testing.T) {
 func TestFloodOfDroppedSamplesIsRateLimited(t *testing.T) {
 	for _, standby := range []bool{false, true} {
 		runHA(t, func(t *testing.T, f *haFixture) {
-			f.limits.rate, f.limits.burst = 0.01, 2
+			f.limits.IngestionRate, f.limits.IngestionBurstSize = 0.01, 2
 			f.send(haSeries("prod", "a", 1))
 			if !standby {
 				f.dropSeries("m")

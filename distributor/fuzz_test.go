@@ -15,7 +15,7 @@ func FuzzHandler(f *testing.F) {
 	f.Add([]byte("\x0a\x00\x0a\x02\x12\x00"), false)
 	f.Fuzz(func(t *testing.T, body []byte, compressed bool) {
 		l := permissiveLimits()
-		l.requestBytes = 1 << 20
+		l.MaxRequestBytes = 1 << 20
 		d, _ := newTestDistributor(t, pusherFunc(acceptAll), l)
 		if !compressed {
 			body = snappy.Encode(nil, body)

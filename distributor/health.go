@@ -91,7 +91,7 @@ func (d *Distributor) recordRateLimited(t *tenantState, samples int) {
 	d.metrics.rateLimited.WithLabelValues(t.id).Add(float64(samples))
 	if unlogged, due := t.rateLimit.add(samples, now); due {
 		d.log.Warn("samples rejected by the rate limit", "tenant", t.id, "samples", unlogged,
-			"ingestion_rate", d.limits.IngestionRate(t.id))
+			"ingestion_rate", d.rateLimit(d.limits.For(t.id)))
 	}
 }
 

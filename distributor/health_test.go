@@ -67,7 +67,7 @@ func TestPersistentUnavailabilityFailsTheWritesCheck(t *testing.T) {
 func TestRateLimitedSamplesAreCountedAndLogged(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		limits := permissiveLimits()
-		limits.rate, limits.burst = 0.001, 1
+		limits.IngestionRate, limits.IngestionBurstSize = 0.001, 1
 		d, _ := newTestDistributor(t, pusherFunc(acceptAll), limits)
 		var log bytes.Buffer
 		d.log = slog.New(slog.NewTextHandler(&log, nil))
@@ -93,7 +93,7 @@ func TestRateLimitedSamplesAreCountedAndLogged(t *testing.T) {
 func TestFloodIsRejectedUnread(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		limits := permissiveLimits()
-		limits.rate, limits.burst = 1, 1
+		limits.IngestionRate, limits.IngestionBurstSize = 1, 1
 		d, _ := newTestDistributor(t, pusherFunc(acceptAll), limits)
 		raw, err := scrape(2000, 0).Marshal()
 		require.NoError(t, err)

@@ -12,7 +12,6 @@ import (
 
 	"github.com/golang/snappy"
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/prometheus/model/relabel"
 	"github.com/prometheus/prometheus/prompb"
 	writev2 "github.com/prometheus/prometheus/prompb/io/prometheus/write/v2"
 	"github.com/stretchr/testify/require"
@@ -26,48 +25,14 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// testLimits implements Limits with values that a test can change.
-type testLimits struct {
-	epoch                          uint64
-	rate                           float64
-	burst                          int
-	names, nameLength, valueLength int
-	requestBytes, buckets          int
-	exemplars                      int
-	future                         time.Duration
-	replicaLabel                   string
-	haClusters                     int
-	drop                           *tenant.DropList
-	relabeling                     []*relabel.Config
+// permissiveLimits returns limits that a test can change between requests.
+func permissiveLimits() *tenant.Limits {
+	return &tenant.Limits{Epoch: 1, Values: tenant.Values{
+		MaxExemplarsPerUser: 100, MaxRequestBytes: 64 << 20, CreationGracePeriod: 5 * time.Minute,
+		HAClusterLabel: "cluster", HAReplicaLabel: "__replica__", MaxHAClusters: 10,
+		HAFailoverTimeout: 20 * time.Second,
+	}}
 }
-
-func (l *testLimits) SeriesRules(string) tenant.SeriesRules {
-	return tenant.SeriesRules{Epoch: l.epoch, Relabeling: l.relabeling, Drop: l.drop}
-}
-
-func (l *testLimits) IngestionRate(string) float64             { return l.rate }
-func (l *testLimits) IngestionBurstSize(string) int            { return l.burst }
-func (l *testLimits) MaxLabelNamesPerSeries(string) int        { return l.names }
-func (l *testLimits) MaxLabelBytesPerSeries(string) int        { return 0 }
-func (l *testLimits) MaxLabelNameLength(string) int            { return l.nameLength }
-func (l *testLimits) MaxLabelValueLength(string) int           { return l.valueLength }
-func (l *testLimits) MaxRequestBytes(string) int               { return l.requestBytes }
-func (l *testLimits) MaxNativeHistogramBuckets(string) int     { return l.buckets }
-func (l *testLimits) MaxExemplars(string) int                  { return l.exemplars }
-func (l *testLimits) CreationGracePeriod(string) time.Duration { return l.future }
-func (l *testLimits) HALabels(string) (string, string)         { return "cluster", l.replicaLabel }
-func (l *testLimits) MaxHAClusters(string) int                 { return l.haClusters }
-func (l *testLimits) HAFailoverTimeout(string) time.Duration   { return 20 * time.Second }
-
-func permissiveLimits() *testLimits {
-	return &testLimits{
-		epoch: 1, exemplars: 100, requestBytes: 64 << 20, future: 5 * time.Minute,
-		replicaLabel: "__replica__", haClusters: 10,
-	}
-}
-
-// Production code uses tenant.Limits.
-var _ Limits = (*tenant.Limits)(nil)
 
 // pusherFunc adapts a function to the Pusher interface.
 type pusherFunc func(ctx context.Context, id string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error
@@ -87,7 +52,7 @@ func acceptAll(_ context.Context, _ string, b *ingesterapi.Batch, r *ingesterapi
 	return nil
 }
 
-func newTestDistributor(t testing.TB, p Pusher, l Limits) (*Distributor, *prometheus.Registry) {
+func newTestDistributor(t testing.TB, p Pusher, l tenant.LimitsSource) (*Distributor, *prometheus.Registry) {
 	t.Helper()
 	reg := prometheus.NewRegistry()
 	d, err := New(Config{SeriesCacheBytes: 64 << 20}, Options{}, p, l, newLimiter(1<<30),

@@ -138,9 +138,10 @@ func (r *request) begin(id string, now time.Time) {
 	defer r.d.writes.Begin().Pause()
 	r.minute = uint32(now.Unix() / 60)
 	r.tenant = r.d.tenants.Get(id, r.minute)
+	r.limits = r.d.limits.For(id)
 
 	r.maxBytes = hardMaxRequestBytes
-	if n := r.d.limits.MaxRequestBytes(id); n > 0 {
+	if n := r.limits.MaxRequestBytes; n > 0 {
 		r.maxBytes = min(n, hardMaxRequestBytes)
 	}
 }

@@ -140,7 +140,7 @@ func TestSnappyExtensionsAreRejected(t *testing.T) {
 
 func TestSizesAreCheckedBeforeAllocating(t *testing.T) {
 	l := permissiveLimits()
-	l.requestBytes = 1 << 20
+	l.MaxRequestBytes = 1 << 20
 	d, _ := newTestDistributor(t, pusherFunc(acceptAll), l)
 	allocated := func(f func()) uint64 {
 		var before, after runtime.MemStats
@@ -309,7 +309,7 @@ func TestBrokenBody(t *testing.T) {
 
 func TestRateLimit(t *testing.T) {
 	l := permissiveLimits()
-	l.rate, l.burst = 100, 1000
+	l.IngestionRate, l.IngestionBurstSize = 100, 1000
 	stored := true
 	d, _ := newTestDistributor(t, pusherFunc(func(ctx context.Context, id string, b *ingesterapi.Batch,
 		r *ingesterapi.PushResult,
@@ -343,13 +343,13 @@ func TestRateLimit(t *testing.T) {
 	require.Equal(t, []TenantRejections{{Tenant: "t", LimitedPerMinute: 2}}, d.Rejections())
 	at = at.Add(9 * time.Second)
 	require.Equal(t, http.StatusOK, post(t, d, scrape(10, 0)).Code)
-	l.rate = 0
+	l.IngestionRate = 0
 	require.Equal(t, http.StatusOK, post(t, d, scrape(5000, 0)).Code)
 }
 
 func TestRejectionReportsReasonSeriesAndLimit(t *testing.T) {
 	l := permissiveLimits()
-	l.names, l.nameLength, l.valueLength, l.buckets = 4, 10, 20, 2
+	l.MaxLabelNamesPerSeries, l.MaxLabelNameLength, l.MaxLabelValueLength, l.MaxNativeHistogramBuckets = 4, 10, 20, 2
 	now := time.Now().UnixMilli()
 	histogram := func(h prompb.Histogram) prompb.TimeSeries {
 		h.Timestamp = now

@@ -20,6 +20,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/testseed"
 )
 
@@ -146,8 +147,8 @@ func (m *modelIngester) population(n int) (out []modelSeries) {
 	return out
 }
 
-func (s modelSeries) isRejected(l *testLimits) bool {
-	return s.value == 0 || s.long && l.valueLength > 0
+func (s modelSeries) isRejected(l *tenant.Limits) bool {
+	return s.value == 0 || s.long && l.MaxLabelValueLength > 0
 }
 
 // modelBody encodes a remote write 1.0 request, choosing randomly among equivalent encodings.
@@ -198,7 +199,7 @@ func runModel(t *testing.T, rnd *rand.Rand, requests int) {
 		case 1:
 			m.dropSeries()
 		case 2:
-			l.epoch, l.valueLength = l.epoch+1, 25-l.valueLength
+			l.Epoch, l.MaxLabelValueLength = l.Epoch+1, 25-l.MaxLabelValueLength
 		case 3:
 			d.tenants.Get("t", uint32(at.Unix()/60)).Evict(uint32(at.Unix() / 60))
 		case 4:
@@ -211,7 +212,7 @@ func runModel(t *testing.T, rnd *rand.Rand, requests int) {
 	require.Zero(t, d.inflight.HeldBytes())
 }
 
-func modelRequest(t *testing.T, rnd *rand.Rand, m *modelIngester, d *Distributor, l *testLimits,
+func modelRequest(t *testing.T, rnd *rand.Rand, m *modelIngester, d *Distributor, l *tenant.Limits,
 	population []modelSeries,
 ) {
 	var series []prompb.TimeSeries

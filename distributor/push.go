@@ -27,9 +27,9 @@ func (r *request) process(ctx context.Context, now time.Time) error {
 	if r.timeUnit != "" {
 		r.minT = oldestUploadTimestamp
 	}
-	r.cache = r.tenant.cache(r.rules.Epoch)
+	r.cache = r.tenant.cache(r.limits.Epoch)
 	if r.d.opts.HATracker != nil && !r.fromRules {
-		r.ha.clusterLabel, r.ha.replicaLabel = r.d.limits.HALabels(r.tenant.id)
+		r.ha.clusterLabel, r.ha.replicaLabel = r.limits.HAClusterLabel, r.limits.HAReplicaLabel
 	}
 
 	r.makeKeys()
@@ -69,14 +69,23 @@ func (r *request) process(ctx context.Context, now time.Time) error {
 
 // maxTime returns the latest accepted sample timestamp, in milliseconds since the Unix epoch.
 func (r *request) maxTime(now time.Time) int64 {
-	return now.Add(min(r.d.limits.CreationGracePeriod(r.tenant.id), tenant.MaxFutureTolerance)).UnixMilli()
+	return now.Add(min(r.limits.CreationGracePeriod, tenant.MaxFutureTolerance)).UnixMilli()
+}
+
+// rateLimit returns this instance's part of a tenant's ingestion rate limit, or 0 for no limit. The equal division
+// assumes that the load of the writers is spread evenly.
+func (d *Distributor) rateLimit(limits *tenant.Limits) float64 {
+	if limits.IngestionRate == 0 || d.opts.Writers == nil {
+		return limits.IngestionRate
+	}
+	return limits.IngestionRate / float64(max(1, d.opts.Writers()))
 }
 
 // takeRate counts n samples against the tenant's ingestion rate limit. It returns an
 // errkind.Limited error if the limit is exceeded.
 func (r *request) takeRate(now time.Time, n int) error {
-	rate := r.d.limits.IngestionRate(r.tenant.id)
-	wait := r.rate().take(now, rate, float64(r.d.limits.IngestionBurstSize(r.tenant.id)), n)
+	rate := r.d.rateLimit(r.limits)
+	wait := r.rate().take(now, rate, float64(r.limits.IngestionBurstSize), n)
 	if wait == 0 {
 		return nil
 	}
@@ -262,10 +271,8 @@ func (r *request) buildSeries(indexes []int32) error {
 }
 
 func (r *request) labelLimits() labelLimits {
-	l, id := r.d.limits, r.tenant.id
-	return labelLimits{
-		l.MaxLabelNamesPerSeries(id), l.MaxLabelNameLength(id), l.MaxLabelValueLength(id), l.MaxLabelBytesPerSeries(id),
-	}
+	l := r.limits
+	return labelLimits{l.MaxLabelNamesPerSeries, l.MaxLabelNameLength, l.MaxLabelValueLength, l.MaxLabelBytesPerSeries}
 }
 
 // store sends the request's samples to the ingester. Known series are sent with a cached numeric ID

@@ -61,7 +61,7 @@ func TestCachedSeriesArePushedByReference(t *testing.T) {
 			require.True(t, s.Labels.IsEmpty())
 		}
 	}
-	l.epoch++
+	l.Epoch++
 	require.Less(t, post(t, d, w).Code, 300)
 	require.Zero(t, p.last().Series[0].Ref, "series must be validated again after the limits change")
 }
@@ -294,6 +294,6 @@ func TestExemplarWithoutSeriesIsRejectedInRemoteWrite2(t *testing.T) {
 		}), limits)
 	require.Equal(t, http.StatusNoContent, post(t, noQuorum, toFormat2(request)).Code, "the client is not at fault")
 
-	limits.exemplars = 0
+	limits.MaxExemplarsPerUser = 0
 	require.Equal(t, http.StatusNoContent, post(t, d, toFormat2(request)).Code, "exemplar storage is disabled")
 }

@@ -13,6 +13,13 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
+// seriesRules holds the limits that change or drop the series of a request. Their results are cached until the
+// epoch of the tenant's limits changes.
+type seriesRules struct {
+	relabeling []*relabel.Config
+	drop       *tenant.DropList // applies after relabeling; may be nil
+}
+
 // tenantLabel holds the tenant ID while the relabeling rules run, as in Mimir.
 const tenantLabel = "__meta_tenant_id"
 
@@ -47,7 +54,7 @@ type relabelState struct {
 // validated. An error means that the request is too expensive.
 func (r *request) relabel(ls []labels.Label, limits labelLimits) (preparedSeries, error) {
 	s := &r.relabeling
-	if len(r.rules.Relabeling) == 0 {
+	if len(r.rules.relabeling) == 0 {
 		return preparedSeries{labels: ls}, nil
 	}
 	bytes := 0
@@ -72,7 +79,7 @@ func (r *request) relabel(ls []labels.Label, limits labelLimits) (preparedSeries
 	b := s.builder
 	b.Reset(received)
 	b.Set(tenantLabel, r.tenant.id)
-	for _, rule := range r.rules.Relabeling {
+	for _, rule := range r.rules.relabeling {
 		if err := r.chargeRelabeling(excessInputBytes(rule, b)); err != nil {
 			return preparedSeries{}, err
 		}
@@ -99,7 +106,7 @@ func (r *request) relabel(ls []labels.Label, limits labelLimits) (preparedSeries
 
 // changesLabels reports whether a relabeling rule does more than keep or drop series.
 func (r *request) changesLabels() bool {
-	return slices.ContainsFunc(r.rules.Relabeling, func(rule *relabel.Config) bool { return !tenant.IsFilter(rule) })
+	return slices.ContainsFunc(r.rules.relabeling, func(rule *relabel.Config) bool { return !tenant.IsFilter(rule) })
 }
 
 // checkRelabelInput limits the number of labels and their total bytes before relabeling.
@@ -145,7 +152,7 @@ func (r *request) chargeRelabeling(n int) error {
 // purpose. It returns lset for a series that is dropped or invalid. It must not be called after Convert returns.
 func (in Input) Stored(lset labels.Labels) (_ labels.Labels, stored bool, _ error) {
 	r := in.request
-	if r == nil || len(r.rules.Relabeling) == 0 && r.rules.Drop == nil {
+	if r == nil || len(r.rules.relabeling) == 0 && r.rules.drop == nil {
 		return lset, true, nil
 	}
 	ls := r.labels[:0]

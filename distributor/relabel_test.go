@@ -29,13 +29,13 @@ func parseRelabeling(t testing.TB, text string) []*relabel.Config {
 	v := tenant.DefaultValues()
 	v.MetricRelabelConfigs = tenant.RelabelConfigs(text)
 	require.NoError(t, v.Validate())
-	return tenant.StaticLimits(v).SeriesRules("t").Relabeling
+	return tenant.StaticLimits(v).For("t").MetricRelabelConfigs
 }
 
 // relabel changes the limit metric_relabel_configs as a reload does.
 func (f *haFixture) relabel(rules ...string) {
-	f.limits.relabeling = parseRelabeling(f.t, "["+strings.Join(rules, ",")+"]")
-	f.limits.epoch++
+	f.limits.MetricRelabelConfigs = parseRelabeling(f.t, "["+strings.Join(rules, ",")+"]")
+	f.limits.Epoch++
 }
 
 func (f *haFixture) merges() int {
@@ -60,7 +60,7 @@ func TestRelabelingEqualsPrometheus(t *testing.T) {
 			f.relabel(pick(rules...), pick(rules...), pick(rules...))
 			pairs := []string{"c", pick("", "x"), "__name__", "m", "b", pick("", "x", "y"), "a", pick("", "x", "y")}
 			b := labels.NewBuilder(labels.FromStrings(pairs...))
-			keep := relabel.ProcessBuilder(b, f.limits.relabeling...)
+			keep := relabel.ProcessBuilder(b, f.limits.MetricRelabelConfigs...)
 			var want []string
 			if keep && b.Get("__name__") != "" {
 				want = []string{b.Labels().String() + " 1"}
@@ -79,7 +79,7 @@ func TestRelabelingEqualsPrometheus(t *testing.T) {
 
 func TestRelabelingRunsBetweenHALabelsAndValidation(t *testing.T) {
 	runHA(t, func(t *testing.T, f *haFixture) {
-		f.limits.valueLength = 10
+		f.limits.MaxLabelValueLength = 10
 		f.dropSeries(`{owner="t", env="dev"}`)
 		f.relabel(`{action: labeldrop, regex: "cluster|__replica__|junk"}`,
 			`{source_labels: [__meta_tenant_id], target_label: owner}`)
@@ -135,7 +135,7 @@ func TestRelabelingBoundsItsInput(t *testing.T) {
 		many = append(many, "l"+strconv.Itoa(i), "v")
 	}
 	runHA(t, func(t *testing.T, f *haFixture) {
-		f.limits.requestBytes = 2 * maxRelabelInputBytes
+		f.limits.MaxRequestBytes = 2 * maxRelabelInputBytes
 		f.relabel(strings.Repeat(`{action: uppercase, source_labels: [a, a], target_label: a},`, 24))
 		for want, pairs := range map[string][]string{
 			"257 labels before relabeling": many,
@@ -218,7 +218,7 @@ func TestMergeIsReportedAfterHAFailback(t *testing.T) {
 
 func TestDroppedSamplesDoNotPayForRelabeling(t *testing.T) {
 	runHA(t, func(t *testing.T, f *haFixture) {
-		f.limits.rate, f.limits.burst = 1, 100
+		f.limits.IngestionRate, f.limits.IngestionBurstSize = 1, 100
 		f.relabel(strings.Repeat(`{action: lowercase, source_labels: [a], target_label: b},`, 20) +
 			`{action: drop, source_labels: [__name__], regex: m}`)
 		s := currentSeries("__name__", "m", "a", strings.Repeat("x", 50_000))
@@ -230,7 +230,7 @@ func TestDroppedSamplesDoNotPayForRelabeling(t *testing.T) {
 
 func TestRequestFromBeforeAReloadKeepsTheCache(t *testing.T) {
 	runHA(t, func(t *testing.T, f *haFixture) {
-		for _, f.limits.epoch = range []uint64{2, 1, 2} {
+		for _, f.limits.Epoch = range []uint64{2, 1, 2} {
 			f.requireStored([]string{`{__name__="m"} 1`}, currentSeries("__name__", "m"))
 		}
 		require.Equal(t, 1.0, testutil.ToFloat64(f.metrics.hits))
@@ -247,7 +247,7 @@ func TestFiltersChangeNoLabel(t *testing.T) {
 
 func TestRepeatedSymbolDoesNotMultiplyRelabeling(t *testing.T) {
 	runHA(t, func(t *testing.T, f *haFixture) {
-		f.limits.requestBytes = 100 << 20
+		f.limits.MaxRequestBytes = 100 << 20
 		f.relabel(`{action: drop, source_labels: [a], regex: "x.*"}`)
 		var series []prompb.TimeSeries
 		for i := range 100 {

@@ -58,7 +58,8 @@ type request struct {
 	cache            *cache
 
 	// rules are read once. A cached reference and the labels that are resent for it then name the same series.
-	rules      tenant.SeriesRules
+	limits     *tenant.Limits
+	rules      seriesRules
 	relabeling relabelState
 
 	memory     inflight.Account

@@ -76,12 +76,12 @@ func (r *request) prepareLabels(ls []labels.Label, limits labelLimits) (prepared
 	if err != nil || s.dropped || s.invalid != nil {
 		return s, err
 	}
-	if r.rules.Drop != nil && r.rules.Drop.DropsSeries(s.labels) {
+	if r.rules.drop != nil && r.rules.drop.DropsSeries(s.labels) {
 		return preparedSeries{dropped: true}, nil
 	}
 
 	ls, p := checkLabels(s.labels, limits)
-	if p != nil && len(r.rules.Relabeling) > 0 {
+	if p != nil && len(r.rules.relabeling) > 0 {
 		p.text = "after metric_relabel_configs: " + p.text
 	}
 	if p == nil && source.Replica != "" {
@@ -242,7 +242,7 @@ func (r *request) rejectTimestamp(i int, t int64) bool {
 		r.reject(ingesterapi.ReasonTooFarInFuture, 1, i, func() string {
 			return fmt.Sprintf("%s: timestamp %s is too far in the future, the latest accepted timestamp is %s "+
 				"(limit creation_grace_period is %s); %s", r.describe(i), formatTimestamp(t), formatTimestamp(r.maxT),
-				duration.Text(r.d.limits.CreationGracePeriod(r.tenant.id)), tenant.RaiseHint)
+				duration.Text(r.limits.CreationGracePeriod), tenant.RaiseHint)
 		})
 	case t < r.minT:
 		r.reject(ingesterapi.ReasonTooOld, 1, i, func() string {
@@ -266,7 +266,7 @@ func formatTimestamp(t int64) string {
 // valid exemplars. It works in place and preserves the order.
 func (r *request) filter() error {
 	b := &r.Batch
-	maxBuckets := r.d.limits.MaxNativeHistogramBuckets(r.tenant.id)
+	maxBuckets := r.limits.MaxNativeHistogramBuckets
 	limits := r.labelLimits()
 	var (
 		f, h, e    int // read positions: floats, histograms, exemplars

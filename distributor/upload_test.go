@@ -63,12 +63,12 @@ func ignoreBody(Input, *remotewrite.Request) error { return nil }
 
 func TestWriteHTTPDecompresses(t *testing.T) {
 	limits := permissiveLimits()
-	limits.requestBytes = maxUnmeasuredBytes + 100
+	limits.MaxRequestBytes = maxUnmeasuredBytes + 100
 	d, _ := newTestDistributor(t, pusherFunc(acceptAll), limits)
-	text := bytes.Repeat([]byte("0123456789"), limits.requestBytes/10+1)
+	text := bytes.Repeat([]byte("0123456789"), limits.MaxRequestBytes/10+1)
 
 	for _, encoding := range contentEncodings {
-		for _, size := range []int{0, 1, 32 << 10, maxUnmeasuredBytes, limits.requestBytes} {
+		for _, size := range []int{0, 1, 32 << 10, maxUnmeasuredBytes, limits.MaxRequestBytes} {
 			body, converted := compress(t, encoding, text[:size]), false
 			_, err := upload(d, encoding, body, func(in Input, _ *remotewrite.Request) error {
 				converted = bytes.Equal(text[:size], in.Body)
@@ -78,7 +78,7 @@ func TestWriteHTTPDecompresses(t *testing.T) {
 			require.True(t, converted, "%s, %d bytes", encoding, size)
 		}
 
-		_, err := upload(d, encoding, compress(t, encoding, text[:limits.requestBytes+1]), ignoreBody)
+		_, err := upload(d, encoding, compress(t, encoding, text[:limits.MaxRequestBytes+1]), ignoreBody)
 		require.Equal(t, errkind.TooLarge, errkind.Of(err), encoding)
 		if whole := compress(t, encoding, text[:1000]); encoding != "" {
 			_, err = upload(d, encoding, whole[:len(whole)-3], ignoreBody)
@@ -157,12 +157,12 @@ func FuzzDecodeContent(f *testing.F) {
 		f.Add(uint8(i), compress(f, encoding, []byte(strings.Repeat("a 1\n", 20))))
 	}
 	limits := permissiveLimits()
-	limits.requestBytes = 1 << 10
+	limits.MaxRequestBytes = 1 << 10
 	d, _ := newTestDistributor(f, pusherFunc(acceptAll), limits)
 	f.Fuzz(func(t *testing.T, encoding uint8, body []byte) {
 		_, err := upload(d, contentEncodings[int(encoding)%len(contentEncodings)], body,
 			func(in Input, _ *remotewrite.Request) error {
-				require.LessOrEqual(t, len(in.Body), limits.requestBytes)
+				require.LessOrEqual(t, len(in.Body), limits.MaxRequestBytes)
 				return nil
 			})
 		if err != nil {

@@ -30,8 +30,7 @@ const maxQuotedBytes = 128
 // is corrupt if the distance between two buckets overflows. Indexes up to 275,000 cover all float values.
 const maxBucketIndex = 1 << 29
 
-// labelLimits holds a tenant's limits on the number and length of labels, so that they are not read
-// again for each series. 0 means no limit.
+// labelLimits holds a tenant's limits on the number and length of labels. 0 means no limit.
 type labelLimits struct{ names, nameLength, valueLength, bytes int }
 
 // violation describes why a series or sample failed validation.

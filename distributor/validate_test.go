@@ -132,7 +132,7 @@ func TestReducedResolutionIsReported(t *testing.T) {
 				prompb.FromIntHistogram(1, h), prompb.FromFloatHistogram(1, h.ToFloat(nil)),
 			} {
 				limits := permissiveLimits()
-				limits.buckets = 2
+				limits.MaxNativeHistogramBuckets = 2
 				d, _ := newTestDistributor(t, pusherFunc(acceptAll), limits)
 				var log strings.Builder
 				d.log = slog.New(slog.NewTextHandler(&log, nil))

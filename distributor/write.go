@@ -164,10 +164,10 @@ func (r *request) write(ctx context.Context, decode func() error) (WriteResult, 
 	ctx, span := tracing.Start(ctx, "distributor.push")
 	r.ctx = ctx
 	now := r.d.now()
-	r.rules = r.d.limits.SeriesRules(r.tenant.id)
+	r.rules = seriesRules{r.limits.MetricRelabelConfigs, r.limits.DropSeries}
 	if r.fromRules {
 		// Rule results derive from relabeled series. Dropping {env="dev"} would also remove the state of alerts.
-		r.rules.Relabeling, r.rules.Drop = nil, nil
+		r.rules = seriesRules{}
 	}
 	err := decode()
 	if err == nil {
@@ -187,7 +187,7 @@ func (r *request) write(ctx context.Context, decode func() error) (WriteResult, 
 		Rejected: slices.Clone(r.rejected), RejectedSeries: r.rejectedSeries, Warnings: r.Warnings,
 		BadReference: r.badReference,
 	}
-	if err == nil && r.bareExemplars && r.d.limits.MaxExemplars(r.tenant.id) > 0 {
+	if err == nil && r.bareExemplars && r.limits.MaxExemplarsPerUser > 0 {
 		v.DroppedExemplars = r.stored.Exemplars+r.unconfirmedExemplars < len(r.Batch.Exemplars)
 	}
 	return v, err

@@ -96,7 +96,7 @@ func TestWrite(t *testing.T) {
 // The error of a write indicates whether and when to retry.
 func TestWriteErrorKinds(t *testing.T) {
 	limits := permissiveLimits()
-	limits.rate, limits.burst = 1, 1
+	limits.IngestionRate, limits.IngestionBurstSize = 1, 1
 	d, _ := newTestDistributor(t, pusherFunc(acceptAll), limits)
 	write := func() (WriteResult, error) {
 		return d.Write(t.Context(), "team-a", "other", func(r *remotewrite.Request) error {
@@ -117,7 +117,7 @@ func TestWriteErrorKinds(t *testing.T) {
 	broken := errors.New("half a line")
 	_, err = d.Write(t.Context(), "team-b", "other", func(*remotewrite.Request) error { return broken })
 	require.Equal(t, broken, err)
-	limits.requestBytes = 1 << 10
+	limits.MaxRequestBytes = 1 << 10
 	_, err = d.Write(t.Context(), "team-b", "other", func(r *remotewrite.Request) error { return r.Charge(1 << 20) })
 	require.Equal(t, errkind.TooLarge, errkind.Of(err))
 }

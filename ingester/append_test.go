@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/tenant"
 )
 
 func floatsOf(v float64, ts ...int64) []sample {
@@ -59,7 +60,7 @@ func TestUnknownReferenceMakesWholeSeriesStale(t *testing.T) {
 // out-of-order path must then detect the unknown reference.
 func TestUnknownReferenceWithOldSamples(t *testing.T) {
 	f := newStoppedFixture(t)
-	f.limits.window = 0
+	f.limits.change(func(l *tenant.Limits) { l.OutOfOrderTimeWindow = 0 })
 	f.start()
 	t0, old := ms(testStart), ms(testStart.Add(-2*time.Hour))
 	first := f.push(new(batch).floats(named("x"), 1, t0))
@@ -174,7 +175,7 @@ func TestSeriesPerMetricLimitFollowsRestartsAndFlushes(t *testing.T) {
 	t0 := ms(testStart) - 1000 // A flush keeps samples that are ahead of the clock.
 	pod := func(id string) labels.Labels { return labels.FromStrings("__name__", "m", "pod", id) }
 	f.push(new(batch).floats(pod("1"), 1, t0).floats(pod("2"), 1, t0))
-	f.limits.change(func(l *testLimits) { l.perMetric = 2 })
+	f.limits.change(func(l *tenant.Limits) { l.MaxSeriesPerMetric = 2 })
 	for i := range int64(2) {
 		r := f.push(new(batch).floats(pod("3"), 1, t0+i).floats(pod("1"), 1, t0+i).floats(named("other"), 1, t0+i))
 		require.Equal(t, 2, r.Floats, "existing series and other metrics are not affected")
@@ -194,7 +195,7 @@ func TestSeriesLimit(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart)
 	f.push(new(batch).floats(named("a"), 1, t0).floats(named("b"), 1, t0))
-	f.limits.change(func(l *testLimits) { l.series = 2 })
+	f.limits.change(func(l *tenant.Limits) { l.MaxGlobalSeriesPerUser = 2 })
 	r := f.push(new(batch).floats(named("c"), 1, t0, t0+1).floats(named("a"), 1, t0+1))
 	require.Equal(t, 1, r.Floats)
 	require.Equal(t, []ingesterapi.Rejection{{
@@ -203,7 +204,7 @@ func TestSeriesLimit(t *testing.T) {
 			`largest metrics: "a" (1), "b" (1); the operator can raise this limit for the tenant`,
 	}}, r.Rejected)
 	require.Zero(t, r.Refs[0])
-	f.limits.change(func(l *testLimits) { l.series = 1 })
+	f.limits.change(func(l *tenant.Limits) { l.MaxGlobalSeriesPerUser = 1 })
 	f.restart()
 	require.Len(t, f.read(), 2, "a lower limit must not drop existing series")
 }

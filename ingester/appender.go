@@ -226,9 +226,8 @@ func (a *appender) lockTraced(ctx context.Context) {
 // applyLimits reconfigures the TSDB if the tenant's limits have changed. During a head compaction, it
 // does nothing, and a later push applies the change. The caller must hold a.mu.
 func (a *appender) applyLimits() error {
-	limits := a.tenant.ing.limits
-	epoch := limits.Epoch(a.tenant.id)
-	if epoch == a.limitsEpoch {
+	limits := a.tenant.ing.limits.For(a.tenant.id)
+	if limits.Epoch == a.limitsEpoch {
 		return nil
 	}
 	a.reserveExemplars(0)
@@ -238,10 +237,10 @@ func (a *appender) applyLimits() error {
 		return nil
 	}
 	defer release()
-	if err := a.configure(limits.OutOfOrderTimeWindow(a.tenant.id), a.outOfOrder); err != nil {
+	if err := a.configure(limits.OutOfOrderTimeWindow, a.outOfOrder); err != nil {
 		return err
 	}
-	a.limitsEpoch = epoch
+	a.limitsEpoch = limits.Epoch
 	return nil
 }
 

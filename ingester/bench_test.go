@@ -14,13 +14,15 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/tenant"
 )
 
 func benchIngester(b *testing.B) *Ingester {
 	b.Helper()
 	i, err := New(testConfig(), testOptions(b.TempDir()), bucket.NewInMemory(), &testCatalog{
 		manifests: map[string]*manifest.Manifest{},
-	}, &testLimits{window: 3 * time.Hour}, time.Now, slog.New(slog.DiscardHandler), prometheus.NewRegistry())
+	}, newTestLimits(tenant.Values{OutOfOrderTimeWindow: 3 * time.Hour}), time.Now,
+		slog.New(slog.DiscardHandler), prometheus.NewRegistry())
 	require.NoError(b, err)
 	i.maintenance.shipper.Upload = fakeUpload
 	s := i.Service()

@@ -166,7 +166,7 @@ func (a *appender) admitBackfill(b *ingesterapi.Batch) error {
 func (a *appender) oldRanges(b *ingesterapi.Batch, n int) (ranges map[int64]struct{}) {
 	ing := a.tenant.ing
 	from, to := int64(math.MinInt64), ing.now().Add(-backfillAge).UnixMilli()
-	window := max(ing.limits.OutOfOrderTimeWindow(a.tenant.id), blockRange/2).Milliseconds()
+	window := max(ing.limits.For(a.tenant.id).OutOfOrderTimeWindow, blockRange/2).Milliseconds()
 	if newest := a.db.Head().MaxTime(); newest > math.MinInt64+window {
 		from = newest - window
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // oldSamples returns a batch with one sample in each of n consecutive block ranges. Range 0 starts
@@ -40,7 +41,7 @@ func TestBatchOverBlockLimitIsRejected(t *testing.T) {
 func TestBackfillWaitsAtBlockLimit(t *testing.T) {
 	f := newFixture(t)
 	f.blockLimit = 4
-	f.limits.change(func(l *testLimits) { l.window = 20 * 365 * 24 * time.Hour })
+	f.limits.change(func(l *tenant.Limits) { l.OutOfOrderTimeWindow = 20 * 365 * 24 * time.Hour })
 	f.push(oldSamples(0, 3))
 	f.requireBlockLimit(oldSamples(3, 2), errkind.Unavailable)
 
@@ -61,7 +62,7 @@ func TestBackfillWaitsAtBlockLimit(t *testing.T) {
 func TestBlockLimitCoversOutOfOrderSamples(t *testing.T) {
 	f := newFixture(t)
 	f.blockLimit = 4
-	f.limits.change(func(l *testLimits) { l.window = 20 * 365 * 24 * time.Hour })
+	f.limits.change(func(l *tenant.Limits) { l.OutOfOrderTimeWindow = 20 * 365 * 24 * time.Hour })
 	f.push(new(batch).floats(named("x"), 1, ms(testStart)))
 	for i := range 4 {
 		require.Equal(t, 1, f.push(oldSamples(i, 1)).Floats)

@@ -13,7 +13,6 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"github.com/prometheus/prometheus/util/compression"
 
-	"github.com/duramendb/duramen/chunkstore/metricmetadata"
 	"github.com/duramendb/duramen/ingester/serieslimit"
 	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/internal/memory"
@@ -90,6 +89,8 @@ type Options struct {
 	// time range of any lost samples is recorded in the tenant's manifest, so that queries over that
 	// range return a warning. It must be set together with ReportLoss.
 	Replicated func() bool
+	// Cluster divides the series limits among the ingesters. It is nil on a single node.
+	Cluster serieslimit.Cluster
 	// Writer identifies this ingester in the meta.json of its blocks.
 	Writer string
 	// Tracing starts the traces of head compactions and uploads. It may be nil.
@@ -201,21 +202,4 @@ func (c *Config) tsdbOptions(window time.Duration, exemplars int, blocksToDelete
 		o.EnableHistogramSTEncoding = true
 	}
 	return o
-}
-
-// Limits provides the per-tenant limits. The ingester reads them whenever it needs them, so they
-// may change at run time.
-type Limits interface {
-	serieslimit.Limits
-	metricmetadata.Limits
-
-	// Epoch returns a number that changes whenever any limit of the tenant changes.
-	Epoch(tenant string) uint64
-	// MaxExemplars returns the highest capacity of the tenant's exemplar storage.
-	MaxExemplars(tenant string) int
-	// OutOfOrderTimeWindow returns how much older than the tenant's newest sample an accepted sample
-	// may be.
-	OutOfOrderTimeWindow(tenant string) time.Duration
-	// StartTimestamps reports whether the start timestamps of the tenant's samples are stored.
-	StartTimestamps(tenant string) bool
 }

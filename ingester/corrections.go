@@ -223,7 +223,7 @@ func (inst *tsdbInstance) closeAndSeal(ctx context.Context) error {
 		return err
 	}
 	// Without an out-of-order window, the new blocks would make the TSDB reject the samples that are in transit.
-	if t.ing.limits.OutOfOrderTimeWindow(t.id) == 0 {
+	if t.ing.limits.For(t.id).OutOfOrderTimeWindow == 0 {
 		if err := markOutOfOrder(t.dir, t.ing.now().Add(-blockRange/2).UnixMilli()); err != nil {
 			return err
 		}

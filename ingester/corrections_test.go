@@ -19,6 +19,7 @@ import (
 	"github.com/duramendb/duramen/ingester/deletions"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/samples"
 )
 
@@ -119,7 +120,7 @@ func TestOnlyDeletedSamplesCauseASeal(t *testing.T) {
 
 func TestCorrectionWithoutOutOfOrderWindowKeepsSamplesInTransit(t *testing.T) {
 	f := newFixture(t)
-	f.limits.change(func(l *testLimits) { l.window = 0 })
+	f.limits.change(func(l *tenant.Limits) { l.OutOfOrderTimeWindow = 0 })
 	f.store("wrong", 1, 10, 1)
 	d := f.deleteMetric("wrong")
 	require.Empty(t, f.store("wrong", 2, 10).Rejected)

@@ -45,7 +45,7 @@ func (c *headCompactor) earlyCut() (cut int64, margin time.Duration, ok bool) {
 	now, interval, margin := ing.now(), earlyCutInterval, earlyMargin
 	recent := func(t *atomic.Int64) bool { return now.Sub(time.UnixMilli(t.Load())).Abs() < earlyCutInterval }
 	switch {
-	case ing.limits.OutOfOrderTimeWindow(c.tenant.id) < blockRange/2:
+	case ing.limits.For(c.tenant.id).OutOfOrderTimeWindow < blockRange/2:
 		margin = blockRange / 2 // The head accepts samples for an hour. A shorter window could not replace that.
 	case recent(&a.shortOfMemoryAt) && !recent(&c.lastFlush):
 		interval, margin = urgentCutInterval, urgentMargin

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // churn describes series that are replaced regularly, with one sample every five minutes.
@@ -51,7 +52,7 @@ func TestChurnFitsLimitAndLeavesMemory(t *testing.T) {
 				const scrapes = 40
 				f, c := newFixture(t), churn{active: 120, life: 6, markers: markers}
 				f.minEarlySeries = 20
-				f.limits.change(func(l *testLimits) { l.series = 2 * c.active })
+				f.limits.change(func(l *tenant.Limits) { l.MaxGlobalSeriesPerUser = 2 * c.active })
 				if backlog {
 					f.clock.advance(scrapes * churnInterval)
 				}
@@ -102,7 +103,7 @@ func TestEarlyCompactionRejectsNoLateSample(t *testing.T) {
 	for _, window := range []time.Duration{0, 30 * time.Minute, 3 * time.Hour} {
 		f, c := newFixture(t), churn{active: 30, life: 3, markers: true}
 		f.minEarlySeries = 1
-		f.limits.change(func(l *testLimits) { l.window = window })
+		f.limits.change(func(l *tenant.Limits) { l.OutOfOrderTimeWindow = window })
 		for k := range 25 {
 			f.push(c.scrape(testStart, k))
 			f.housekeep(t.Context())

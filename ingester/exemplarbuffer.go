@@ -52,7 +52,7 @@ func (a *appender) openExemplarBuffer(ctx context.Context, configured int64) err
 		b.stored++
 		return nil
 	})
-	b.resize(min(b.stored, t.ing.limits.MaxExemplars(t.id)))
+	b.resize(min(b.stored, t.ing.limits.For(t.id).MaxExemplarsPerUser))
 	return err
 }
 
@@ -60,7 +60,7 @@ func (a *appender) openExemplarBuffer(ctx context.Context, configured int64) err
 // Beyond that, new exemplars replace the oldest.
 func (a *appender) reserveExemplars(n int) {
 	t, b := a.tenant, &a.exemplars
-	limit := t.ing.limits.MaxExemplars(t.id)
+	limit := t.ing.limits.For(t.id).MaxExemplarsPerUser
 	if b.capacity > limit {
 		b.resize(limit)
 	}

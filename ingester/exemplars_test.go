@@ -17,6 +17,7 @@ import (
 	"github.com/duramendb/duramen/ingester/tsdbmetrics"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // exemplars adds an entry with exemplars at the given timestamps and no samples, as remote-write
@@ -122,7 +123,7 @@ func TestExemplarsAreIndependentOfSamples(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart)
 	f.push(new(batch).floats(named("x"), 1, t0))
-	f.limits.change(func(l *testLimits) { l.series = 1 })
+	f.limits.change(func(l *tenant.Limits) { l.MaxGlobalSeriesPerUser = 1 })
 	b := &batch{}
 	b.Exemplars = append(b.Exemplars, exemplarAt(t0))
 	b.floats(named("x"), 2, t0) // This conflicts with the stored value.
@@ -186,13 +187,13 @@ func TestExemplarsSurviveRestart(t *testing.T) {
 	require.Equal(t, map[string][]int64{`{__name__="x"}`: {t0, t0 + 1, t0 + 2}}, f.readExemplars())
 	require.Equal(t, 3, f.openInstance().appender.exemplars.capacity)
 
-	f.limits.change(func(l *testLimits) { l.exemplars = 2 })
+	f.limits.change(func(l *tenant.Limits) { l.MaxExemplarsPerUser = 2 })
 	f.restart()
 	require.Equal(t, map[string][]int64{`{__name__="x"}`: {t0 + 1, t0 + 2}}, f.readExemplars())
 	require.Equal(t, 1, f.push(new(batch).exemplars(byLabels(named("x")), t0+3)).Exemplars)
 	require.Equal(t, map[string][]int64{`{__name__="x"}`: {t0 + 2, t0 + 3}}, f.readExemplars())
 
-	f.limits.change(func(l *testLimits) { l.exemplars = 0 })
+	f.limits.change(func(l *tenant.Limits) { l.MaxExemplarsPerUser = 0 })
 	require.Zero(t, f.push(new(batch).exemplars(byLabels(named("x")), t0+4)).Exemplars)
 	require.Equal(t, 1.0, f.dropped(dropDisabled))
 	require.Empty(t, f.readExemplars())
@@ -234,7 +235,7 @@ func (f *fixture) openInstance() *tsdbInstance {
 
 func TestExemplarBufferGrowsOnDemand(t *testing.T) {
 	f := newFixture(t)
-	f.limits.change(func(l *testLimits) { l.exemplars = 5000 })
+	f.limits.change(func(l *tenant.Limits) { l.MaxExemplarsPerUser = 5000 })
 	t0 := ms(testStart)
 	f.push(new(batch).floats(named("x"), 1, t0))
 

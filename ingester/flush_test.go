@@ -20,6 +20,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // TestFlushUnderLoad flushes continuously while several clients write ascending samples to many
@@ -227,7 +228,7 @@ func TestFullHeadIsCompacted(t *testing.T) {
 
 func TestStaleMarkerBeforeHistogramInOneBatch(t *testing.T) {
 	f := newFixture(t)
-	f.limits.change(func(l *testLimits) { l.window = 0 })
+	f.limits.change(func(l *tenant.Limits) { l.OutOfOrderTimeWindow = 0 })
 	f.restart()
 	t0 := ms(testStart)
 	b := &batch{}

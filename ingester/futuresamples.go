@@ -69,7 +69,7 @@ func (a *appender) blockedByFutureSamples(t int64, appendErr error) bool {
 		return false
 	}
 
-	now, window := a.tenant.ing.now(), a.tenant.ing.limits.OutOfOrderTimeWindow(a.tenant.id)
+	now, window := a.tenant.ing.now(), a.tenant.ing.limits.For(a.tenant.id).OutOfOrderTimeWindow
 	return isFarFuture(max(a.maxTime.Load(), a.minValidTime), now) &&
 		t >= now.Add(-max(window, blockRange/2)).UnixMilli()
 }

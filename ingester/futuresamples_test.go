@@ -16,6 +16,7 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/wallclock"
+	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/samples"
 	"github.com/duramendb/duramen/test/tsdbtest"
 )
@@ -72,7 +73,7 @@ func TestFarFutureSamplesDoNotBlockTenant(t *testing.T) {
 			t.Run(fmt.Sprintf("%s, %d days", name, days), func(t *testing.T) {
 				t.Parallel()
 				f := newStoppedFixture(t)
-				f.limits.window = window
+				f.limits.change(func(l *tenant.Limits) { l.OutOfOrderTimeWindow = window })
 				f.start()
 				x, future := named("x"), ms(testStart.AddDate(0, 0, days))
 				f.push(new(batch).floats(x, 1, ms(testStart)-30_000))

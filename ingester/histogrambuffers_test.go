@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/poll"
 )
 
@@ -129,7 +130,7 @@ func TestCommitDoesNotInflateTheBatch(t *testing.T) {
 func TestSlowGrowthCompactsEarlyWithoutDeferring(t *testing.T) {
 	f := newFixture(t)
 	f.baseSampleBytes = 0
-	f.limits.change(func(l *testLimits) { l.series, l.window = 20, 0 })
+	f.limits.change(func(l *tenant.Limits) { l.MaxGlobalSeriesPerUser, l.OutOfOrderTimeWindow = 20, 0 })
 	for round := range int32(100) {
 		f.clock.advance(90 * time.Second)
 		require.Zero(t, pushHistograms(f, 20, ms(f.clock.now()), func() ingesterapi.Histogram {

@@ -46,7 +46,8 @@ func (m *maintenance) startHousekeeping(ctx context.Context, compactions *sync.W
 			return
 		}
 
-		t.metadata.Expire(m.ing.now(), m.ing.limits.MaxMetadata(t.id), m.storedMetadata.RefreshInterval(t.id))
+		t.metadata.Expire(m.ing.now(), m.ing.limits.For(t.id).MaxMetadataPerUser,
+			m.storedMetadata.RefreshInterval(t.id))
 		m.reopenIfDue(ctx, t)
 		inst := t.tryAcquire()
 		if inst == nil {

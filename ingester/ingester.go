@@ -43,6 +43,7 @@ import (
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // Catalog provides access to the manifests, which list each tenant's blocks in the bucket.
@@ -66,7 +67,7 @@ type Ingester struct {
 	cfg     Config
 	opts    Options
 	catalog Catalog
-	limits  Limits
+	limits  tenant.LimitsSource
 	now     func() time.Time
 	log     *slog.Logger
 	metrics *metrics
@@ -103,7 +104,7 @@ type Ingester struct {
 // New validates cfg and returns an Ingester. The Ingester rejects all requests until its Service is
 // running.
 func New(
-	cfg Config, opts Options, bkt bucket.Bucket, catalog Catalog, limits Limits, now func() time.Time,
+	cfg Config, opts Options, bkt bucket.Bucket, catalog Catalog, limits tenant.LimitsSource, now func() time.Time,
 	log *slog.Logger, reg prometheus.Registerer,
 ) (*Ingester, error) {
 	if err := cfg.Validate(); err != nil {

@@ -46,7 +46,7 @@ type tsdbInstance struct {
 
 // openTSDB prepares the tenant's directory, checks it for lost data, and opens the TSDB.
 func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
-	ing, limits := t.ing, t.ing.limits
+	ing, limits := t.ing, t.ing.limits.For(t.id)
 	if err := t.createDir(); err != nil {
 		return nil, fmt.Errorf("open tenant %s: %w", t.id, err)
 	}
@@ -92,11 +92,11 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 		tenant: t, blocks: t.blocks, queriers: &tsdbquery.Opener{}, blocksAtOpen: recorded.Blocks, logID: walID,
 		storesST: t.needsStartTimestamps(),
 		appender: &appender{
-			tenant: t, limitsEpoch: limits.Epoch(t.id), window: limits.OutOfOrderTimeWindow(t.id),
-			limiter: serieslimit.New(t.id, limits, &ing.memory),
+			tenant: t, limitsEpoch: limits.Epoch, window: limits.OutOfOrderTimeWindow,
+			limiter: serieslimit.New(t.id, ing.limits, ing.opts.Cluster, &ing.memory),
 		},
 	}
-	options := ing.cfg.tsdbOptions(inst.appender.window, limits.MaxExemplars(t.id), t.blocks.Deletable,
+	options := ing.cfg.tsdbOptions(inst.appender.window, limits.MaxExemplarsPerUser, t.blocks.Deletable,
 		inst.appender.limiter, inst.storesST)
 	options.BlockChunkQuerierFunc = inst.queriers.OpenBlock
 	inst.compactor = newHeadCompactor(t, options)
@@ -136,7 +136,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 		return nil, errors.Join(fmt.Errorf("open tenant %s: %w", t.id, err), opened.DB.Close())
 	}
 
-	t.trackStartTimestamps(inst.storesST && limits.StartTimestamps(t.id))
+	t.trackStartTimestamps(inst.storesST && limits.StartTimestamps)
 	ing.oldBlocks.recount(inst)
 	ing.descriptors.recount(&t.descriptors, inst.appender.hasFullChunks())
 	ing.descriptors.beginTurn(&t.descriptors)

@@ -86,7 +86,7 @@ func (t *tenantDB) checkInventory(logID string) (*inventoryRecord, error) {
 // disappeared before it was uploaded.
 func (t *tenantDB) findLosses(r *inventoryRecord, logID string) (losses []wal.Corruption, err error) {
 	// The record lags, so a lost log may also have held any sample that was accepted later.
-	oldest := min(r.OldestInMemory, r.RecordedAt-(headSpan+t.ing.limits.OutOfOrderTimeWindow(t.id)).Milliseconds())
+	oldest := min(r.OldestInMemory, r.RecordedAt-(headSpan+t.ing.limits.For(t.id).OutOfOrderTimeWindow).Milliseconds())
 	newest := t.ing.now().Add(tenant.MaxFutureTolerance).UnixMilli()
 
 	otherWAL := r.LogID != "" && logID != "" && r.LogID != logID

@@ -107,7 +107,7 @@ func (u *uploader) recordPendingLoss(ctx context.Context) error {
 		return nil
 	}
 	ing, id, head := u.tenant.ing, u.tenant.id, u.db.Head()
-	err := recordLoss(ctx, ing.catalog, id, u.inst.report.LostWAL, ing.limits.OutOfOrderTimeWindow(id),
+	err := recordLoss(ctx, ing.catalog, id, u.inst.report.LostWAL, ing.limits.For(id).OutOfOrderTimeWindow,
 		head.MinTime(), head.MaxTime())
 	u.lossUnrecorded.Store(err != nil)
 	return err
@@ -120,7 +120,7 @@ func (u *uploader) checkUnrecordedLoss(mint, maxt int64) error {
 	if !u.lossUnrecorded.Load() {
 		return nil
 	}
-	head, window := u.db.Head(), u.tenant.ing.limits.OutOfOrderTimeWindow(u.tenant.id)
+	head, window := u.db.Head(), u.tenant.ing.limits.For(u.tenant.id).OutOfOrderTimeWindow
 	for i := range u.inst.report.LostWAL {
 		lost, err := lostRange(&u.inst.report.LostWAL[i], window, head.MinTime(), head.MaxTime())
 		if err == nil && mint < lost.MaxTime && maxt >= lost.MinTime {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // pushMetadata pushes metadata for tenant "a". The arguments are pairs of family name and help
@@ -64,7 +65,7 @@ func TestMetadata(t *testing.T) {
 func TestMetadataLimit(t *testing.T) {
 	f := newFixture(t)
 	f.pushMetadata("x", "one")
-	f.limits.change(func(l *testLimits) { l.metadata = 1 })
+	f.limits.change(func(l *tenant.Limits) { l.MaxMetadataPerUser = 1 })
 	f.pushMetadata("x", "two", "y", "one")
 	require.Equal(t, []string{"x two", "x one"}, f.readMetadata(""))
 	require.Equal(t, 1.0, testutil.ToFloat64(f.metrics.metadataDropped))

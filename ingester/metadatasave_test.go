@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // metadataBucket counts the listings of metric metadata, with which every save begins.
@@ -71,7 +72,7 @@ func TestUnchangedMetadataCostsNoRequests(t *testing.T) {
 	require.Positive(t, sendFor(2*time.Hour))
 	require.Zero(t, sendFor(5*24*time.Hour))
 
-	f.limits.change(func(l *testLimits) { l.retention = 24 * time.Hour })
+	f.limits.change(func(l *tenant.Limits) { l.RetentionPeriod = 24 * time.Hour })
 	require.EqualValues(t, 5, sendFor(5*24*time.Hour), "one refresh per day")
 	require.Len(t, f.savedMetadata(), 2, "active metrics must not expire")
 }
@@ -92,7 +93,7 @@ func TestChangedHelpReplacesSavedHelp(t *testing.T) {
 
 func TestOldMetadataMakesRoomAtLimit(t *testing.T) {
 	f, _ := newMetadataFixture(t)
-	f.limits.change(func(l *testLimits) { l.metadata = 2 })
+	f.limits.change(func(l *tenant.Limits) { l.MaxMetadataPerUser = 2 })
 	f.pushMetadata("old", "one")
 	for range 4 {
 		f.pushMetadata("active", "one", "new", "one")

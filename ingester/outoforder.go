@@ -346,7 +346,7 @@ func (p *pusher) rejectionReason(t int64, err error) (ingesterapi.Reason, string
 	}
 
 	newest := p.appender.db.Head().MaxTime()
-	window := duration.Text(p.appender.tenant.ing.limits.OutOfOrderTimeWindow(p.appender.tenant.id))
+	window := duration.Text(p.appender.tenant.ing.limits.For(p.appender.tenant.id).OutOfOrderTimeWindow)
 	switch {
 	case errors.Is(err, storage.ErrTooOldSample), errors.Is(err, storage.ErrOutOfBounds):
 		return ingesterapi.ReasonTooOld,

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/tenant"
 )
 
 func TestProbe(t *testing.T) {
@@ -27,7 +28,7 @@ func TestProbe(t *testing.T) {
 
 func TestProbeFindsRejectedSeries(t *testing.T) {
 	f, at := newFixture(t), ms(testStart)
-	f.limits.change(func(l *testLimits) { l.series = 1 })
+	f.limits.change(func(l *tenant.Limits) { l.MaxGlobalSeriesPerUser = 1 })
 	f.push(new(batch).floats(named("stored"), 1, at).floats(named("rejected"), 1, at))
 	found, err := f.Probe(t.Context(), "a",
 		[]ingesterapi.Probe{{Labels: named("rejected"), MaxTime: at}, {Labels: named("never_sent"), MaxTime: at}})

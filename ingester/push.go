@@ -98,7 +98,7 @@ func (i *Ingester) push(
 	if len(r.Rejected) > 0 {
 		t.rejected.add(b, r.Rejected, i.now())
 	}
-	i.metrics.observePush(b, r, i.limits.StartTimestamps(tenantID))
+	i.metrics.observePush(b, r, i.limits.For(tenantID).StartTimestamps)
 	i.metrics.pushSeconds.Observe(time.Since(begin).Seconds())
 	return nil
 }
@@ -115,7 +115,7 @@ func (i *Ingester) pushTo(ctx context.Context, t *tenantDB, b *ingesterapi.Batch
 	if t.empty.Load() != nil { // Queriers must call this ingester again before the write is acknowledged.
 		i.tenants.setEmpty(t, nil)
 	}
-	if n := t.metadata.Put(b.Metadata, i.limits.MaxMetadata(t.id), i.now()); n > 0 {
+	if n := t.metadata.Put(b.Metadata, i.limits.For(t.id).MaxMetadataPerUser, i.now()); n > 0 {
 		i.metrics.metadataDropped.Add(float64(n))
 	}
 

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/tenant"
 )
 
 const sizeTestLimit = 1500
@@ -58,7 +59,7 @@ func withBuckets(n int) seriesShape {
 
 func newSizeFixture(t *testing.T) *fixture {
 	f := newFixture(t)
-	f.limits.change(func(l *testLimits) { l.series = sizeTestLimit })
+	f.limits.change(func(l *tenant.Limits) { l.MaxGlobalSeriesPerUser = sizeTestLimit })
 	return f
 }
 

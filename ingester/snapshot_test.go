@@ -20,6 +20,7 @@ import (
 	"github.com/duramendb/duramen/ingester/recovery"
 	"github.com/duramendb/duramen/ingester/wal"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/cputime"
 	"github.com/duramendb/duramen/test/testseed"
 )
@@ -211,7 +212,7 @@ func TestSeriesLimitsCountSnapshotSeries(t *testing.T) {
 	}
 	push("x", "1")
 	push("x", "2")
-	f.limits.change(func(l *testLimits) { l.series, l.perMetric = 3, 1 })
+	f.limits.change(func(l *tenant.Limits) { l.MaxGlobalSeriesPerUser, l.MaxSeriesPerMetric = 3, 1 })
 	f.restart()
 	require.True(t, f.loadedSnapshot(), "a lower limit must not reject stored series")
 	require.EqualValues(t, 2, push("x", "3"))
@@ -241,7 +242,7 @@ func TestRandomRestartsKeepSamples(t *testing.T) {
 	for seed := range testseed.Range(t, 2) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			f, random := newStoppedFixture(t), rand.New(rand.NewPCG(seed, 1))
-			f.limits.startTimestamps.Store(seed%2 == 1)
+			f.limits.change(func(l *tenant.Limits) { l.StartTimestamps = seed%2 == 1 })
 			f.start()
 			starts, loads := map[string]map[int64]int64{}, 0
 			for range 30 {

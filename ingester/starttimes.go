@@ -28,7 +28,7 @@ var errSwitchingST = errors.New("tenant's TSDB is being reopened because the lim
 // Prometheus cannot change the encodings of an open TSDB. It waits briefly for the reopening, so
 // that the writes of a small tenant do not fail.
 func (t *tenantDB) applyStartTimestamps(ctx context.Context) {
-	enabled := t.ing.limits.StartTimestamps(t.id)
+	enabled := t.ing.limits.For(t.id).StartTimestamps
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	inst := t.instance
@@ -76,7 +76,7 @@ func (inst *tsdbInstance) flushStartTimestamps(ctx context.Context) (err error) 
 // needsStartTimestamps reports whether the TSDB must be opened with start timestamps. That is the case if the
 // limit is enabled, or if the WAL may still contain samples from that time.
 func (t *tenantDB) needsStartTimestamps() bool {
-	return t.ing.limits.StartTimestamps(t.id) || fsutil.Exists(filepath.Join(t.dir, startTimestampsFile)) ||
+	return t.ing.limits.For(t.id).StartTimestamps || fsutil.Exists(filepath.Join(t.dir, startTimestampsFile)) ||
 		fsutil.Exists(filepath.Join(t.dir, disabledSTFile))
 }
 

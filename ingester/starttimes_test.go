@@ -19,6 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // batchWithStartTimestamps returns a batch with floats, both kinds of histograms and a stale
@@ -103,7 +104,7 @@ func (f *fixture) kill() {
 // after a restart, after a retry, and in blocks.
 func TestStartTimestampsAreKept(t *testing.T) {
 	f := newStoppedFixture(t)
-	f.limits.startTimestamps.Store(true)
+	f.limits.change(func(l *tenant.Limits) { l.StartTimestamps = true })
 	f.start()
 	t0 := ms(testStart.Add(-time.Hour))
 	b, want := batchWithStartTimestamps(t0)
@@ -181,7 +182,7 @@ func TestTogglingStartTimestampsLosesNoSamples(t *testing.T) {
 	f := newFixture(t)
 	want := map[string]map[int64]int64{}
 	for i, enabled := range []bool{true, false, true} {
-		f.limits.startTimestamps.Store(enabled)
+		f.limits.change(func(l *tenant.Limits) { l.StartTimestamps = enabled })
 		f.restart()
 		f.kill()
 		if i > 0 {
@@ -209,13 +210,13 @@ func TestFailedDisablingOfStartTimestampsIsRetriedLater(t *testing.T) {
 		f.pushAfterChange(b)
 		return f.openInstance()
 	}
-	f.limits.startTimestamps.Store(true)
+	f.limits.change(func(l *tenant.Limits) { l.StartTimestamps = true })
 	push()
 
 	// The change cannot remove this file if it is a directory with content.
 	obstacle := filepath.Join(f.tenantDir(), disabledSTFile)
 	require.NoError(t, os.MkdirAll(filepath.Join(obstacle, "content"), 0o777))
-	f.limits.startTimestamps.Store(false)
+	f.limits.change(func(l *tenant.Limits) { l.StartTimestamps = false })
 	afterFailure := push()
 	require.True(t, afterFailure.storesST)
 	require.Same(t, afterFailure, push(), "a write must not reopen the TSDB again")
@@ -264,7 +265,7 @@ func TestChangingStartTimestampsReopensTSDB(t *testing.T) {
 		}
 	}
 	for i, enabled := range []bool{false, true, false, true} {
-		f.limits.startTimestamps.Store(enabled)
+		f.limits.change(func(l *tenant.Limits) { l.StartTimestamps = enabled })
 		b, starts := batchWithStartTimestamps(ms(testStart.Add(time.Duration(i-30) * time.Minute)))
 		f.pushAfterChange(b)
 		addStarts(want, starts, enabled)

@@ -29,6 +29,7 @@ import (
 	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/wallclock"
+	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/samples"
 	"github.com/duramendb/duramen/test/tsdbtest"
 )
@@ -36,44 +37,23 @@ import (
 // TestMain checks for leaked goroutines. In addition, fixture.stop checks that every TSDB is closed.
 func TestMain(m *testing.M) { tsdbtest.Main(m) }
 
-// testLimits implements Limits with the same values for every tenant.
-type testLimits struct {
-	startTimestamps atomic.Bool
+// testLimits gives every tenant the same limits, which a test can change at any time.
+type testLimits struct{ atomic.Pointer[tenant.Limits] }
 
-	mu        sync.Mutex
-	epoch     uint64
-	series    int
-	perMetric int
-	metadata  int
-	exemplars int
-	window    time.Duration
-	retention time.Duration
+func newTestLimits(v tenant.Values) *testLimits {
+	l := &testLimits{}
+	l.Store(&tenant.Limits{Values: v})
+	return l
 }
 
-func (l *testLimits) change(f func(l *testLimits)) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	f(l)
-	l.epoch++
-}
+func (l *testLimits) For(string) *tenant.Limits { return l.Load() }
 
-func (l *testLimits) ConfiguredSeriesLimits(id string) (perTenant, perMetric int) {
-	return l.MaxSeries(id), l.MaxSeriesPerMetric(id)
+func (l *testLimits) change(f func(l *tenant.Limits)) {
+	next := *l.Load()
+	f(&next)
+	next.Epoch++
+	l.Store(&next)
 }
-
-func readLimit[T any](l *testLimits, v *T) T {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return *v
-}
-
-func (l *testLimits) Epoch(string) uint64                       { return readLimit(l, &l.epoch) }
-func (l *testLimits) MaxSeriesPerMetric(string) int             { return readLimit(l, &l.perMetric) }
-func (l *testLimits) MaxSeries(string) int                      { return readLimit(l, &l.series) }
-func (l *testLimits) RetentionPeriod(string) time.Duration      { return readLimit(l, &l.retention) }
-func (l *testLimits) MaxMetadata(string) int                    { return readLimit(l, &l.metadata) }
-func (l *testLimits) MaxExemplars(string) int                   { return readLimit(l, &l.exemplars) }
-func (l *testLimits) OutOfOrderTimeWindow(string) time.Duration { return readLimit(l, &l.window) }
 
 // testCatalog implements Catalog in memory. If err is set, its methods return that error.
 type testCatalog struct {
@@ -188,7 +168,9 @@ func newStoppedFixture(t testing.TB) *fixture {
 	f := &fixture{
 		stop: func() {},
 		t:    t, dir: filepath.Join(t.TempDir(), "ingester"),
-		limits:  &testLimits{metadata: 100, exemplars: 100, window: 3 * time.Hour},
+		limits: newTestLimits(tenant.Values{
+			MaxMetadataPerUser: 100, MaxExemplarsPerUser: 100, OutOfOrderTimeWindow: 3 * time.Hour,
+		}),
 		catalog: &testCatalog{manifests: map[string]*manifest.Manifest{}},
 		clock:   &testClock{t: testStart},
 		bkt:     bucket.NewInMemory(),
@@ -341,8 +323,6 @@ func readAll(t testing.TB, q storage.Querier) map[string][]sample {
 func named(name string) labels.Labels { return labels.FromStrings("__name__", name) }
 
 func ms(t time.Time) int64 { return t.UnixMilli() }
-
-func (l *testLimits) StartTimestamps(string) bool { return l.startTimestamps.Load() }
 
 // requireNoLoss checks that neither the cluster nor the manifest has received a loss.
 func (f *fixture) requireNoLoss() {

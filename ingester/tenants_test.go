@@ -25,11 +25,12 @@ import (
 	"github.com/duramendb/duramen/ingester/wal"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/tenant"
 )
 
 func TestRequestsFailBeforeStartAndAfterStop(t *testing.T) {
 	clock := &testClock{t: testStart}
-	i, err := New(testConfig(), testOptions(t.TempDir()), bucket.NewInMemory(), &testCatalog{}, &testLimits{},
+	i, err := New(testConfig(), testOptions(t.TempDir()), bucket.NewInMemory(), &testCatalog{}, &tenant.Limits{},
 		clock.now,
 		slog.New(slog.DiscardHandler), prometheus.NewRegistry())
 	require.NoError(t, err)
@@ -247,16 +248,16 @@ func TestExpiredBlocksOfIdleTenantAreDeleted(t *testing.T) {
 
 func TestOutOfOrderWindowChangesAtRunTime(t *testing.T) {
 	f := newFixture(t)
-	f.limits.change(func(l *testLimits) { l.window = 0 })
+	f.limits.change(func(l *tenant.Limits) { l.OutOfOrderTimeWindow = 0 })
 	t0 := ms(testStart)
 	f.push(new(batch).floats(named("x"), 1, t0))
 	old := new(batch).floats(named("x"), 1, t0-1000)
 	require.Equal(t, ingesterapi.ReasonOutOfOrder, f.push(old).Rejected[0].Reason)
-	f.limits.change(func(l *testLimits) { l.window = time.Minute })
+	f.limits.change(func(l *tenant.Limits) { l.OutOfOrderTimeWindow = time.Minute })
 	require.Equal(t, 1, f.push(old).Floats)
 	f.restart()
 	require.Len(t, f.read()[`{__name__="x"}`], 2)
-	f.limits.change(func(l *testLimits) { l.window = 0 })
+	f.limits.change(func(l *tenant.Limits) { l.OutOfOrderTimeWindow = 0 })
 	require.Equal(t, ingesterapi.ReasonOutOfOrder, f.push(new(batch).floats(named("x"), 1, t0-500)).Rejected[0].Reason)
 	require.Equal(t, 1, f.push(old).Floats, "a duplicate must count as stored with any window")
 }

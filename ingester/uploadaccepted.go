@@ -46,7 +46,7 @@ func (i *Ingester) UploadAccepted(ctx context.Context, receivesWrites bool, obse
 	for _, t := range i.tenants.all() {
 		u := &tenantUpload{tenant: t, newest: math.MaxInt64}
 		if receivesWrites {
-			u.notBefore = time.Now().Add(blockRange/2 - i.limits.OutOfOrderTimeWindow(t.id))
+			u.notBefore = time.Now().Add(blockRange/2 - i.limits.For(t.id).OutOfOrderTimeWindow)
 		}
 		pending = append(pending, u)
 	}

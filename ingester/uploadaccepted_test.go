@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/faketime"
 )
 
@@ -62,7 +63,7 @@ func TestUploadAcceptedIncludesOutOfOrderAndFutureSamples(t *testing.T) {
 func TestUploadAcceptedKeepsLateSamplesWithoutOutOfOrderWindow(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		f, now := newStoppedFixture(t), ms(testStart)
-		f.limits.window = 0
+		f.limits.change(func(l *tenant.Limits) { l.OutOfOrderTimeWindow = 0 })
 		f.start()
 		f.push(new(batch).floats(named("x"), 1, now))
 		floorAfter := f.startUpload(true)

@@ -28,7 +28,7 @@ import (
 
 // adminLimits holds limits that a test can change between queries.
 type adminLimits struct {
-	Limits
+	tenant.LimitsSource
 
 	retention time.Duration
 	deletions int
@@ -36,13 +36,11 @@ type adminLimits struct {
 	rules     *tenant.RetentionRules
 }
 
-func (l *adminLimits) RetentionPeriod(string) time.Duration { return l.retention }
-func (l *adminLimits) MaxDeletions(string) int              { return l.deletions }
-
-func (l *adminLimits) RetentionRules(string) *tenant.RetentionRules { return l.rules }
-
-func (l *adminLimits) MaxFetchedSeriesPerQuery(id string) int {
-	return cmp.Or(l.series, l.Limits.MaxFetchedSeriesPerQuery(id))
+func (l *adminLimits) For(id string) *tenant.Limits {
+	v := *l.LimitsSource.For(id)
+	v.RetentionPeriod, v.RetentionRules, v.MaxDeletions = l.retention, l.rules, l.deletions
+	v.MaxFetchedSeriesPerQuery = cmp.Or(l.series, v.MaxFetchedSeriesPerQuery)
+	return &v
 }
 
 // markAsShipped marks the blocks in the manifest as uploaded by an ingester, so that series
@@ -247,7 +245,7 @@ func testDeletionLifecycle(t *testing.T, p *serverPair) {
 func TestInvalidDeletionRequestsMatchPrometheus(t *testing.T) {
 	db := querytest.OpenDB(t)
 	duramen := newAdminHandler(t, db, &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}},
-		&adminLimits{Limits: noLimits})
+		&adminLimits{LimitsSource: noLimits})
 	reference := referenceHandlerWith(db, nil, nil, true)
 	for _, f := range []url.Values{
 		nil, querytest.Form("match[]="), querytest.Form("match[]=up{"), querytest.Form("match[]=sum(up)"),
@@ -275,7 +273,7 @@ func TestInvalidDeletionRequestsMatchPrometheus(t *testing.T) {
 // Prometheus accepts these selectors. Duramen rejects them, because they can delete all series by accident.
 func TestDeletionRequiresNonEmptyMatcher(t *testing.T) {
 	manifests := &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}}
-	h := newAdminHandler(t, querytest.OpenDB(t), manifests, &adminLimits{Limits: noLimits})
+	h := newAdminHandler(t, querytest.OpenDB(t), manifests, &adminLimits{LimitsSource: noLimits})
 	for _, selector := range []string{`{}`, `{job=""}`, `{job=~".*"}`, `{job!="a",instance=""}`} {
 		f := querytest.Form("match[]=up", "match[]="+selector)
 		w := querytest.Do(t, h, http.MethodPost, "admin/tsdb/delete_series", f)
@@ -290,7 +288,7 @@ func TestDeletionRequiresNonEmptyMatcher(t *testing.T) {
 
 func TestDeletionLimits(t *testing.T) {
 	manifests, limits := &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}},
-		&adminLimits{Limits: noLimits, deletions: 2}
+		&adminLimits{LimitsSource: noLimits, deletions: 2}
 	h := newAdminHandler(t, querytest.OpenDB(t), manifests, limits)
 	for range 2 {
 		require.Equal(t, http.StatusNoContent,
@@ -402,7 +400,7 @@ func testDeletionSparesLaterBackfill(t *testing.T, p *serverPair) {
 }
 
 // newAdminHandler returns the API of a querier that has only recent samples.
-func newAdminHandler(t *testing.T, db *tsdb.DB, m Manifests, limits Limits) http.Handler {
+func newAdminHandler(t *testing.T, db *tsdb.DB, m Manifests, limits tenant.LimitsSource) http.Handler {
 	t.Helper()
 	q, err := newStack(testConfig(t), &querytest.TSDBRecent{DB: db}, nil, querytest.BrokenStore{},
 		m, limits, clock, nopLog)
@@ -417,7 +415,7 @@ func TestAdminAPIRejectsDeletedTenant(t *testing.T) {
 	m := &querytest.Manifests{
 		Latest: &manifest.Manifest{Version: 1, NextDeletion: 2, Deletions: []manifest.Deletion{pending}},
 	}
-	h := newAdminHandler(t, querytest.OpenDB(t), m, &adminLimits{Limits: noLimits})
+	h := newAdminHandler(t, querytest.OpenDB(t), m, &adminLimits{LimitsSource: noLimits})
 	for _, c := range []struct{ method, path string }{
 		{http.MethodPost, "delete_series"},
 		{http.MethodPost, "clean_tombstones"},

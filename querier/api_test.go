@@ -141,7 +141,7 @@ func newServerPair(t testing.TB) *serverPair {
 	cfg.BuildInfo, cfg.MaxSamples = build, 100_000
 	cfg.ClockCheck = func(time.Time) error { return p.clockErr }
 	p.extras = &tsdbExtras{t: t, db: full}
-	p.limits = &adminLimits{Limits: noLimits}
+	p.limits = &adminLimits{LimitsSource: noLimits}
 	q, err := newStack(cfg, p.recent, p.extras, store.Reader, p.manifests, p.limits, clock, nopLog)
 	require.NoError(t, err)
 	p.querier, p.duramen = q, q.Handler("/prometheus")

@@ -64,8 +64,8 @@ type stack struct {
 
 // newStack is like New, with a new registry.
 func newStack(
-	cfg testSetup, recent tiered.Recent, extras api.Extras, store tiered.Store, manifests Manifests, limits Limits,
-	now func() time.Time, log *slog.Logger,
+	cfg testSetup, recent tiered.Recent, extras api.Extras, store tiered.Store, manifests Manifests,
+	limits tenant.LimitsSource, now func() time.Time, log *slog.Logger,
 ) (*stack, error) {
 	reg := prometheus.NewRegistry()
 	q, err := New(cfg.Config, cfg.Options, recent, extras, store, manifests, limits, now, log, reg)

@@ -25,6 +25,7 @@ import (
 	"github.com/duramendb/duramen/querier/api"
 	"github.com/duramendb/duramen/querier/engine"
 	"github.com/duramendb/duramen/querier/storage/tiered"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // Config holds the settings that an operator can change. The engine and the API share it.
@@ -58,13 +59,6 @@ type Manifests interface {
 	api.Deleter
 }
 
-// Limits combines the per-tenant limits that the query API, the query engine and the storage need.
-type Limits interface {
-	api.Limits
-	engine.Limits
-	tiered.Limits
-}
-
 // Querier serves the HTTP query API and evaluates the queries of rules. Its methods come from the
 // embedded API and Engine. It is safe for concurrent use.
 type Querier struct {
@@ -78,7 +72,7 @@ type Querier struct {
 // HTTP API. It starts no goroutine.
 func New(
 	cfg Config, opts Options, recent tiered.Recent, extras api.Extras, store tiered.Store, manifests Manifests,
-	limits Limits, now func() time.Time, log *slog.Logger, reg prometheus.Registerer,
+	limits tenant.LimitsSource, now func() time.Time, log *slog.Logger, reg prometheus.Registerer,
 ) (*Querier, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err

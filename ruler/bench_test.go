@@ -21,6 +21,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/writestatus"
 	"github.com/duramendb/duramen/ruler/rulestore"
+	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/cputime"
 )
 
@@ -49,18 +50,17 @@ func (w *stubBackend) Sets(context.Context) (map[string]*rulestore.Set, error) {
 	return w.sets, nil
 }
 
-func (w *stubBackend) Owns(string) bool                        { return true }
-func (w *stubBackend) EvaluatedUpTo() time.Time                { return time.Time{} }
-func (w *stubBackend) Announce(time.Time)                      {}
-func (w *stubBackend) Notify(string, string, ...*rules.Alert)  {}
-func (w *stubBackend) RuleQueryOffset(string) time.Duration    { return time.Minute }
-func (w *stubBackend) CheckRuleSources(string, []string) error { return nil }
-func (w *stubBackend) RulesDisabled(string) bool               { return false }
-func (w *stubBackend) MaxAlertsPerRule(string) int             { return 1000 }
-func (w *stubBackend) Appendable(string) storage.Appendable    { return w }
+func (w *stubBackend) Owns(string) bool                       { return true }
+func (w *stubBackend) EvaluatedUpTo() time.Time               { return time.Time{} }
+func (w *stubBackend) Announce(time.Time)                     {}
+func (w *stubBackend) Notify(string, string, ...*rules.Alert) {}
+
+var benchLimits = &tenant.Limits{Values: tenant.Values{RuleQueryOffset: time.Minute, MaxAlertsPerRule: 1000}}
+
+func (w *stubBackend) For(string) *tenant.Limits            { return benchLimits }
+func (w *stubBackend) Appendable(string) storage.Appendable { return w }
 
 func (w *stubBackend) CreatedAt() time.Time                               { return time.Time{} }
-func (w *stubBackend) ExternalLabels(string) labels.Labels                { return labels.EmptyLabels() }
 func (w *stubBackend) GroupProgress(context.Context) map[string]time.Time { return nil }
 
 // WriteStatus implements Cluster. It never reports an outage.

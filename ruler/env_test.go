@@ -33,6 +33,7 @@ import (
 	"github.com/duramendb/duramen/internal/writestatus"
 	"github.com/duramendb/duramen/ruler/crashloop"
 	"github.com/duramendb/duramen/ruler/rulestore"
+	"github.com/duramendb/duramen/tenant"
 )
 
 const (
@@ -448,8 +449,17 @@ func (m *member) Notify(_, _ string, alerts ...*rules.Alert) {
 	}
 }
 
-// RuleQueryOffset implements Limits.
-func (m *member) RuleQueryOffset(string) time.Duration { return queryOffset }
+// For implements tenant.LimitsSource.
+func (m *member) For(string) *tenant.Limits {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return &tenant.Limits{
+		Values: tenant.Values{
+			RuleQueryOffset: queryOffset, MaxAlertsPerRule: 100, RulesDisabled: m.rulesDisabled.Load(),
+		},
+		ExternalLabels: m.externalLabels, RuleSourceTenants: tenant.Patterns{"*"},
+	}
+}
 
 // sleep advances the fake time by d.
 func (w *testEnv) sleep(d time.Duration) { require.NoError(w.t, service.Wait(w.t.Context(), d)) }
@@ -502,22 +512,6 @@ func differences(want, got string) string {
 	}
 	slices.SortFunc(out, func(a, b string) int { return cmp.Compare(a[9:], b[9:]) })
 	return strings.Join(out[:min(len(out), 16)], "")
-}
-
-// MaxAlertsPerRule implements Limits.
-func (m *member) MaxAlertsPerRule(string) int { return 100 }
-
-// RulesDisabled implements Limits.
-func (m *member) RulesDisabled(string) bool { return m.rulesDisabled.Load() }
-
-// CheckRuleSources implements Limits.
-func (m *member) CheckRuleSources(string, []string) error { return nil }
-
-// ExternalLabels implements Limits.
-func (m *member) ExternalLabels(string) labels.Labels {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.externalLabels
 }
 
 // CreatedAt implements Cluster.

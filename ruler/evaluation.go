@@ -22,6 +22,7 @@ import (
 	"github.com/duramendb/duramen/ruler/crashloop"
 	"github.com/duramendb/duramen/ruler/rulememory"
 	"github.com/duramendb/duramen/ruler/templates"
+	"github.com/duramendb/duramen/tenant"
 )
 
 const (
@@ -252,7 +253,7 @@ func (e *evaluation) queryTimeout() time.Duration { return max(e.group.Interval(
 // query implements rules.QueryFunc.
 func (e *evaluation) query(ctx context.Context, expr string, at time.Time) (promql.Vector, error) {
 	// The operator may have withdrawn a source tenant since the group was stored.
-	if err := e.limits.CheckRuleSources(e.tenant, e.sources); err != nil {
+	if err := tenant.CheckRuleSources(e.limits, e.tenant, e.sources); err != nil {
 		return nil, err
 	}
 

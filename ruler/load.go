@@ -123,12 +123,12 @@ func (l *loader) load(ctx context.Context, def definition) (loaded loadedRules, 
 // build creates the rules for spec, which is a part of def. analyses is nil or has one entry per rule.
 func (l *loader) build(def definition, spec rulefmt.RuleGroup, analyses []analysis) loadedRules {
 	loaded := loadedRules{
-		accounts: l.accountsOf(def), sources: def.Sources(), externalLabels: l.limits.ExternalLabels(l.tenant),
+		accounts: l.accountsOf(def), sources: def.Sources(), externalLabels: l.limits.For(l.tenant).ExternalLabels,
 	}
-	queryOffset := func() time.Duration { return l.limits.RuleQueryOffset(l.tenant) }
+	queryOffset := func() time.Duration { return l.limits.For(l.tenant).RuleQueryOffset }
 	guard, group := templates.New(spec, templates.Options{
 		ExternalURL: l.externalURL(), ExternalLabels: loaded.externalLabels, QueryOffset: queryOffset,
-		MaxAlerts: func() int { return l.limits.MaxAlertsPerRule(l.tenant) },
+		MaxAlerts: func() int { return l.limits.For(l.tenant).MaxAlertsPerRule },
 	})
 
 	all := make([]rules.Rule, len(group.Rules))

@@ -107,7 +107,7 @@ func (l *loader) pending() pendingChange {
 	switch {
 	case l.blank && len(l.changes) > 0:
 		return pendingFirst
-	case !l.blank && !labels.Equal(l.externalLabels, l.limits.ExternalLabels(l.tenant)),
+	case !l.blank && !labels.Equal(l.externalLabels, l.limits.For(l.tenant).ExternalLabels),
 		l.unloaded != nil && l.skipReason() == nil:
 		return pendingReload
 	default:

@@ -19,7 +19,6 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/prometheus/prometheus/rules"
@@ -30,6 +29,7 @@ import (
 	"github.com/duramendb/duramen/internal/writestatus"
 	"github.com/duramendb/duramen/ruler/crashloop"
 	"github.com/duramendb/duramen/ruler/rulestore"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // Source provides the rule definitions of all tenants.
@@ -82,23 +82,6 @@ type Notifier interface {
 	Notify(tenantID, expr string, alerts ...*rules.Alert)
 }
 
-// Limits provides the per-tenant settings for rule evaluation. Values are read each time they are
-// needed, because they can change at runtime.
-type Limits interface {
-	// RuleQueryOffset returns how far in the past rules query samples, which allows for samples
-	// that arrive late.
-	RuleQueryOffset(tenantID string) time.Duration
-	// MaxAlertsPerRule returns the maximum number of alerts that one rule may have at a time. Zero
-	// means no limit.
-	MaxAlertsPerRule(tenantID string) int
-	// RulesDisabled reports whether the operator has disabled the tenant's rules.
-	RulesDisabled(tenantID string) bool
-	// CheckRuleSources returns an error unless the rules of the owner may read the source tenants.
-	CheckRuleSources(owner string, sources []string) error
-	// ExternalLabels returns the value of $externalLabels in templates.
-	ExternalLabels(tenantID string) labels.Labels
-}
-
 // Ruler evaluates the rule groups that are assigned to this process, for all tenants. It is safe
 // for concurrent use.
 type Ruler struct {
@@ -138,7 +121,7 @@ type deps struct {
 	opts     Options
 	store    Store
 	notifier Notifier
-	limits   Limits
+	limits   tenant.LimitsSource
 	now      func() time.Time
 	log      *slog.Logger
 	metrics  *metrics
@@ -178,8 +161,8 @@ const (
 // New validates cfg and returns a Ruler. No rules are evaluated until the Ruler's Service is
 // started.
 func New(
-	cfg Config, opts Options, source Source, cluster Cluster, store Store, notifier Notifier, limits Limits,
-	now func() time.Time, log *slog.Logger, reg prometheus.Registerer,
+	cfg Config, opts Options, source Source, cluster Cluster, store Store, notifier Notifier,
+	limits tenant.LimitsSource, now func() time.Time, log *slog.Logger, reg prometheus.Registerer,
 ) (*Ruler, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err

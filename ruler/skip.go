@@ -38,7 +38,7 @@ func (l *loader) skipReasonOf(fingerprint uint64) error {
 // disabled reports whether the operator has disabled a tenant's rules. The built-in alerts always run, because
 // the setting is meant for emergencies.
 func (d *deps) disabled(tenantID string) bool {
-	return tenantID != d.opts.SelfMonitoringTenant && d.limits.RulesDisabled(tenantID)
+	return tenantID != d.opts.SelfMonitoringTenant && d.limits.For(tenantID).RulesDisabled
 }
 
 // crashing reports whether the group is skipped because of crashes.
@@ -109,7 +109,7 @@ func (r *Ruler) reportSkippedGroups() {
 // tenant's rules.
 func (r *Ruler) forgetCrashesOfDisabledTenants() {
 	for tenantID := range r.rules {
-		if r.limits.RulesDisabled(tenantID) {
+		if r.limits.For(tenantID).RulesDisabled {
 			r.crashes.Forget(tenantID)
 		}
 	}

@@ -7,7 +7,6 @@ import (
 
 	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/model/labels"
-	"github.com/prometheus/prometheus/model/relabel"
 
 	"github.com/duramendb/duramen/internal/settings"
 )
@@ -60,15 +59,4 @@ func (s LabelSet) parse() (labels.Labels, error) {
 		}
 	}
 	return labels.FromMap(pairs), nil
-}
-
-// ExternalLabels returns the labels that are added to the tenant's alert notifications.
-func (l *limitsByTenant) ExternalLabels(id string) labels.Labels {
-	return l.forTenant(id).externalLabels
-}
-
-// AlertRelabelConfigs returns the relabeling rules for the tenant's alert notifications. The caller
-// must not modify them.
-func (l *limitsByTenant) AlertRelabelConfigs(id string) []*relabel.Config {
-	return l.forTenant(id).alertRelabeling
 }

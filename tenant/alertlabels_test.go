@@ -21,12 +21,12 @@ overrides:
   c: {external_labels: "env=prod"}
 `)
 	require.NoError(t, l.Reload())
-	require.Equal(t, `{region="north, east", shard="01"}`, l.ExternalLabels("a").String())
-	require.Equal(t, l.ExternalLabels("a"), l.ExternalLabels("b"))
-	require.Equal(t, `{env="prod"}`, l.ExternalLabels("c").String())
-	require.True(t, l.ExternalLabels("other").IsEmpty())
-	require.Equal(t, "debug|info", l.AlertRelabelConfigs("a")[0].Regex.String())
-	require.Empty(t, l.AlertRelabelConfigs("b"))
+	require.Equal(t, `{region="north, east", shard="01"}`, l.For("a").ExternalLabels.String())
+	require.Equal(t, l.For("a").ExternalLabels, l.For("b").ExternalLabels)
+	require.Equal(t, `{env="prod"}`, l.For("c").ExternalLabels.String())
+	require.True(t, l.For("other").ExternalLabels.IsEmpty())
+	require.Equal(t, "debug|info", l.For("a").AlertRelabelConfigs[0].Regex.String())
+	require.Empty(t, l.For("b").AlertRelabelConfigs)
 
 	for setting, want := range map[string]string{
 		"external_labels: north":                     "use name=value pairs",

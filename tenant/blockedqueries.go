@@ -156,12 +156,6 @@ func (q BlockedQueries) parse() ([]BlockedQuery, error) {
 	return blocked, nil
 }
 
-// BlockedQueries returns the patterns of the queries that the tenant may not run. The caller must
-// not modify them.
-func (l *limitsByTenant) BlockedQueries(id string) []BlockedQuery {
-	return l.forTenant(id).blockedQueries
-}
-
 // CheckAmbiguous implements settings.Ambiguous. Without the key regex, Mimir compares a pattern literally.
 func (*BlockedQueries) CheckAmbiguous(list *yaml.Node) error {
 	for i, entry := range list.Content {

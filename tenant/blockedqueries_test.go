@@ -15,7 +15,7 @@ overrides:
         reason: Use a recording rule.
 `)
 	require.NoError(t, l.Reload())
-	require.Empty(t, l.BlockedQueries("b"))
+	require.Empty(t, l.For("b").BlockedQueries)
 
 	for setting, want := range map[string]string{
 		"[{reason: slow}]": "entry 1 has no pattern",
@@ -25,13 +25,13 @@ overrides:
 	} {
 		write("overrides: {a: {blocked_queries: " + setting + "}}")
 		require.ErrorContains(t, l.Reload(), want)
-		require.Equal(t, `(?:)\[\d+y\]`, l.BlockedQueries("a")[0].Pattern)
-		require.Equal(t, "Use a recording rule.", l.BlockedQueries("a")[0].Reason)
+		require.Equal(t, `(?:)\[\d+y\]`, l.For("a").BlockedQueries[0].Pattern)
+		require.Equal(t, "Use a recording rule.", l.For("a").BlockedQueries[0].Reason)
 	}
 
 	write("overrides: {a: {blocked_queries: []}}")
 	require.NoError(t, l.Reload())
-	require.Empty(t, l.BlockedQueries("a"))
+	require.Empty(t, l.For("a").BlockedQueries)
 }
 
 func TestBlockedQueriesHaveTheMeaningOfMimir(t *testing.T) {

@@ -221,7 +221,3 @@ func requiredValue(matchers []*labels.Matcher, label string) (value string, ok b
 	}
 	return "", false
 }
-
-// DropSeries returns the selectors of the series that the tenant's writes must not store. It returns
-// nil if there are none.
-func (l *limitsByTenant) DropSeries(id string) *DropList { return l.forTenant(id).dropSeries }

@@ -11,7 +11,7 @@ import (
 func TestDropSeriesRejectsDangerousSelectors(t *testing.T) {
 	l, write := newTestLimits(t, `overrides: {a: {drop_series: [m, '{__name__=~".+", __name__!~"a|b"}']}}`)
 	require.NoError(t, l.Reload())
-	require.Nil(t, l.DropSeries("b"))
+	require.Nil(t, l.For("b").DropSeries)
 
 	for selector, want := range map[string]string{
 		`{}`:                        "matches every series",
@@ -24,19 +24,19 @@ func TestDropSeriesRejectsDangerousSelectors(t *testing.T) {
 	} {
 		write("overrides: {a: {drop_series: ['" + selector + "']}}")
 		require.ErrorContains(t, l.Reload(), want, selector)
-		require.Len(t, l.DropSeries("a").Selectors(), 2)
+		require.Len(t, l.For("a").DropSeries.Selectors(), 2)
 	}
 
 	write("overrides: {a: {drop_series: []}}")
 	require.NoError(t, l.Reload())
-	require.Nil(t, l.DropSeries("a"))
+	require.Nil(t, l.For("a").DropSeries)
 }
 
 func TestDefaultDropSeriesSparesSystemTenant(t *testing.T) {
 	l := StaticLimits(Values{DropSeries: "[up]", MaxSeriesPerMetric: 5})
-	require.True(t, l.DropSeries("a").DropsMetric("up"))
-	require.Nil(t, l.DropSeries(System))
-	require.Zero(t, l.MaxSeriesPerMetric(System))
+	require.True(t, l.For("a").DropSeries.DropsMetric("up"))
+	require.Nil(t, l.For(System).DropSeries)
+	require.Zero(t, l.For(System).MaxSeriesPerMetric)
 }
 
 func TestDropListMatches(t *testing.T) {

@@ -8,19 +8,6 @@ import (
 	"github.com/prometheus/common/model"
 )
 
-// InfluxSettings holds the limits that start with influx_.
-type InfluxSettings struct {
-	ValueSuffix, UTF8Names bool
-	DBLabel                string
-	Databases              string // comma-separated
-}
-
-// Influx returns the settings for the tenant's Influx clients.
-func (l *limitsByTenant) Influx(id string) InfluxSettings {
-	v := l.forTenant(id)
-	return InfluxSettings{v.InfluxValueSuffix, v.InfluxUTF8Names, v.InfluxDBLabel, v.InfluxDatabases}
-}
-
 func (v *Values) validateInflux() error {
 	var errs []error
 	name := v.InfluxDBLabel

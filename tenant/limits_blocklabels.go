@@ -50,6 +50,3 @@ func (v *Values) parseBlockLabels() (BlockLabels, error) {
 	}
 	return parsed, errors.Join(errs...)
 }
-
-// BlockLabels returns the tenant's classes of external labels.
-func (l *limitsByTenant) BlockLabels(id string) BlockLabels { return l.forTenant(id).blockLabels }

@@ -52,16 +52,3 @@ func (v *Values) validateHA() error {
 	}
 	return errors.Join(errs...)
 }
-
-// HALabels returns the names of the labels that identify an HA pair and a replica within it. The
-// replica label is "" if deduplication is disabled.
-func (l *limitsByTenant) HALabels(id string) (cluster, replica string) {
-	v := l.forTenant(id)
-	return v.HAClusterLabel, v.HAReplicaLabel
-}
-
-func (l *limitsByTenant) HAFailoverTimeout(id string) time.Duration {
-	return l.forTenant(id).HAFailoverTimeout
-}
-
-func (l *limitsByTenant) MaxHAClusters(id string) int { return l.forTenant(id).MaxHAClusters }

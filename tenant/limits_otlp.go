@@ -105,6 +105,3 @@ func (v *Values) parseOTLP() (OTLPSettings, error) {
 	}
 	return s, errors.Join(errs...)
 }
-
-// OTLP returns the tenant's settings for OTLP. The caller must not modify the lists.
-func (l *limitsByTenant) OTLP(id string) OTLPSettings { return l.forTenant(id).otlp }

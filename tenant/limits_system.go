@@ -66,12 +66,12 @@ func checkSystemOverride(id string, v *Values) error {
 
 // warnAboutSystemLimits logs the settings that can stop the built-in alerts. An operator may have chosen them
 // deliberately, so they are not rejected.
-func (l *Limits) warnAboutSystemLimits() {
-	system := l.state.Load().forTenant(System)
+func (l *LiveLimits) warnAboutSystemLimits() {
+	system := l.For(System)
 	// checkSystemOverride has limited the offset to a safe value.
 	keys := slices.DeleteFunc(differingKeys(system.Values, defaultsOf(System, system.Values)),
 		func(key string) bool { return key == "rule_query_offset" })
-	if slices.ContainsFunc(system.alertRelabeling, IsFilter) {
+	if slices.ContainsFunc(system.AlertRelabelConfigs, IsFilter) {
 		keys = append(keys, "alert_relabel_configs")
 	}
 	if len(keys) > 0 {

@@ -23,26 +23,26 @@ import (
 
 func discard() *slog.Logger { return slog.New(slog.DiscardHandler) }
 
-func newTestLimits(t *testing.T, overrides string) (*Limits, func(string)) {
+func newTestLimits(t *testing.T, overrides string) (*LiveLimits, func(string)) {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "overrides.yaml")
 	write := func(s string) { require.NoError(t, os.WriteFile(file, []byte(s), 0o600)) }
 	write(overrides)
 	cfg := LimitsConfig{Values: DefaultValues(), OverridesFile: file, ReloadPeriod: 10 * time.Second}
-	l, err := NewLimits(cfg, discard(), prometheus.NewRegistry())
+	l, err := NewLiveLimits(cfg, discard(), prometheus.NewRegistry())
 	require.NoError(t, err)
 	return l, write
 }
 
 func TestOverridesChangeOneTenant(t *testing.T) {
 	l, _ := newTestLimits(t, "overrides:\n  a: {max_global_series_per_user: 7, out_of_order_time_window: 30m}\n")
-	require.Zero(t, l.MaxSeries("a"), "defaults until loaded")
+	require.Zero(t, l.For("a").MaxGlobalSeriesPerUser, "defaults until loaded")
 	require.NoError(t, l.Reload())
-	require.Equal(t, 7, l.MaxSeries("a"))
-	require.Equal(t, 30*time.Minute, l.OutOfOrderTimeWindow("a"))
-	require.Equal(t, DefaultValues().MaxLabelNamesPerSeries, l.MaxLabelNamesPerSeries("a"),
+	require.Equal(t, 7, l.For("a").MaxGlobalSeriesPerUser)
+	require.Equal(t, 30*time.Minute, l.For("a").OutOfOrderTimeWindow)
+	require.Equal(t, DefaultValues().MaxLabelNamesPerSeries, l.For("a").MaxLabelNamesPerSeries,
 		"omitted settings must have the default value")
-	require.Equal(t, DefaultValues(), l.Values("b"))
+	require.Equal(t, DefaultValues(), l.For("b").Values)
 }
 
 func TestReloadLogsChangedRetention(t *testing.T) {
@@ -63,32 +63,32 @@ func TestSystemTenantIsExemptFromDefaultIngestionLimits(t *testing.T) {
 	cfg.MaxGlobalSeriesPerUser, cfg.MaxSeriesPerMetric, cfg.IngestionRate = 10, 10, 10
 	cfg.MaxLabelNamesPerSeries, cfg.MaxLabelNameLength, cfg.MaxLabelValueLength = 3, 10, 10
 	cfg.MaxLabelBytesPerSeries = 100
-	l, err := NewLimits(cfg, discard(), prometheus.NewRegistry())
+	l, err := NewLiveLimits(cfg, discard(), prometheus.NewRegistry())
 	require.NoError(t, err)
-	require.Equal(t, 10, l.MaxSeriesPerMetric("a"))
-	require.Zero(t, l.MaxSeries(System))
-	require.Zero(t, l.MaxSeriesPerMetric(System), "each usage metric has a series per tenant")
-	require.Zero(t, l.IngestionRate(System))
+	require.Equal(t, 10, l.For("a").MaxSeriesPerMetric)
+	require.Zero(t, l.For(System).MaxGlobalSeriesPerUser)
+	require.Zero(t, l.For(System).MaxSeriesPerMetric, "each usage metric has a series per tenant")
+	require.Zero(t, l.For(System).IngestionRate)
 
-	require.Equal(t, 10, l.MaxLabelValueLength("a"))
+	require.Equal(t, 10, l.For("a").MaxLabelValueLength)
 	require.Equal(t, []int{160, 1024, 4096, 32 << 10}, []int{
-		l.MaxLabelNamesPerSeries(System), l.MaxLabelNameLength(System), l.MaxLabelValueLength(System),
-		l.MaxLabelBytesPerSeries(System),
+		l.For(System).MaxLabelNamesPerSeries, l.For(System).MaxLabelNameLength, l.For(System).MaxLabelValueLength,
+		l.For(System).MaxLabelBytesPerSeries,
 	})
 }
 
 func TestEpochChangesWithTheTenantsLimitsOnly(t *testing.T) {
 	l, write := newTestLimits(t, "overrides: {a: {max_global_series_per_user: 7}, b: {max_global_series_per_user: 8}}")
-	before := l.Epoch("a")
+	before := l.For("a").Epoch
 	require.NoError(t, l.Reload())
-	a, b, c := l.Epoch("a"), l.Epoch("b"), l.Epoch("c")
+	a, b, c := l.For("a").Epoch, l.For("b").Epoch, l.For("c").Epoch
 	require.NotEqual(t, before, a)
 
 	write("overrides: {a: {max_global_series_per_user: 7}, b: {max_global_series_per_user: 9}} # a is as it was")
 	require.NoError(t, l.Reload())
-	require.Equal(t, a, l.Epoch("a"))
-	require.NotEqual(t, b, l.Epoch("b"))
-	require.Equal(t, c, l.Epoch("c"))
+	require.Equal(t, a, l.For("a").Epoch)
+	require.NotEqual(t, b, l.For("b").Epoch)
+	require.Equal(t, c, l.For("c").Epoch)
 
 	seen := map[uint64]bool{before: true, a: true}
 	for _, file := range []string{
@@ -97,19 +97,19 @@ func TestEpochChangesWithTheTenantsLimitsOnly(t *testing.T) {
 	} {
 		write(file)
 		require.NoError(t, l.Reload())
-		require.False(t, seen[l.Epoch("a")], "epoch was reused after %q", file)
-		seen[l.Epoch("a")] = true
+		require.False(t, seen[l.For("a").Epoch], "epoch was reused after %q", file)
+		seen[l.For("a").Epoch] = true
 	}
-	require.Equal(t, 7, l.MaxSeries("a"))
+	require.Equal(t, 7, l.For("a").MaxGlobalSeriesPerUser)
 	write("{}")
 	require.NoError(t, l.Reload())
-	require.Equal(t, DefaultValues(), l.Values("a"), "a tenant that is removed from the file must get the defaults")
+	require.Equal(t, DefaultValues(), l.For("a").Values, "a tenant that is removed from the file must get the defaults")
 }
 
 func TestInvalidOverridesKeepPreviousLimits(t *testing.T) {
 	l, write := newTestLimits(t, "overrides: {a: {max_global_series_per_user: 7}}")
 	require.NoError(t, l.Reload())
-	epoch := l.Epoch("a")
+	epoch := l.For("a").Epoch
 	for _, tc := range []struct{ name, file, want string }{
 		{
 			"unknown limit", "overrides: {a: {max_global_series_per_usr: 1}}",
@@ -149,8 +149,8 @@ func TestInvalidOverridesKeepPreviousLimits(t *testing.T) {
 			failures := testutil.ToFloat64(l.metrics.reloadFailures)
 			write(tc.file)
 			require.ErrorContains(t, l.Reload(), tc.want)
-			require.Equal(t, 7, l.MaxSeries("a"))
-			require.Equal(t, epoch, l.Epoch("a"))
+			require.Equal(t, 7, l.For("a").MaxGlobalSeriesPerUser)
+			require.Equal(t, epoch, l.For("a").Epoch)
 			require.InDelta(t, failures+1, testutil.ToFloat64(l.metrics.reloadFailures), 0)
 		})
 	}
@@ -160,7 +160,7 @@ func TestInvalidOverridesKeepPreviousLimits(t *testing.T) {
 	write("overrides: {a: {max_global_series_per_user: 7}}")
 	require.NoError(t, l.Reload())
 	require.NoError(t, l.Check(t.Context()))
-	require.Equal(t, 7, l.MaxSeries("a"))
+	require.Equal(t, 7, l.For("a").MaxGlobalSeriesPerUser)
 }
 
 func TestRunReloadsOverridesFile(t *testing.T) {
@@ -171,16 +171,16 @@ func TestRunReloadsOverridesFile(t *testing.T) {
 		go func() { ended <- l.Run(ctx) }()
 		time.Sleep(11 * time.Second) // advances the fake clock of synctest
 		synctest.Wait()
-		require.Equal(t, 7, l.MaxSeries("a"))
+		require.Equal(t, 7, l.For("a").MaxGlobalSeriesPerUser)
 		write("overrides: {a: {max_global_series_per_user: x}}")
 		time.Sleep(20 * time.Second)
 		synctest.Wait()
-		require.Equal(t, 7, l.MaxSeries("a"))
+		require.Equal(t, 7, l.For("a").MaxGlobalSeriesPerUser)
 		require.InDelta(t, 2, testutil.ToFloat64(l.metrics.reloadFailures), 0)
 		write("overrides: {a: {max_global_series_per_user: 8}}")
 		time.Sleep(10 * time.Second)
 		synctest.Wait()
-		require.Equal(t, 8, l.MaxSeries("a"))
+		require.Equal(t, 8, l.For("a").MaxGlobalSeriesPerUser)
 		cancel()
 		require.ErrorIs(t, <-ended, context.Canceled)
 	})
@@ -198,14 +198,14 @@ func TestServiceFailsToStartWithInvalidFile(t *testing.T) {
 	require.NoError(t, s.Stop())
 }
 
-func TestConcurrentReadsSeeOldOrNewLimits(t *testing.T) {
+func TestConcurrentReadsSeeOldOrNewLiveLimits(t *testing.T) {
 	l, write := newTestLimits(t, "overrides: {a: {max_global_series_per_user: 7}}")
 	require.NoError(t, l.Reload())
 	var wg sync.WaitGroup
 	for range 2 {
 		wg.Go(func() {
 			for range 1000 {
-				if n := l.MaxSeries("a"); n != 7 && n != 8 {
+				if n := l.For("a").MaxGlobalSeriesPerUser; n != 7 && n != 8 {
 					t.Errorf("limit %d was never set", n)
 				}
 			}
@@ -279,7 +279,7 @@ func TestValidateChecksEveryField(t *testing.T) {
 	}
 	cfg := LimitsConfig{Values: defaults}
 	require.ErrorContains(t, cfg.Validate(), "reload_period is 0s")
-	_, err = NewLimits(cfg, discard(), nil)
+	_, err = NewLiveLimits(cfg, discard(), nil)
 	require.ErrorContains(t, err, "limits: reload_period")
 }
 
@@ -295,13 +295,13 @@ func TestContradictoryOTLPLimits(t *testing.T) {
 
 func TestIngestionBurst(t *testing.T) {
 	v := DefaultValues()
-	require.Zero(t, StaticLimits(v).IngestionBurstSize("a"))
+	require.Zero(t, StaticLimits(v).For("a").IngestionBurstSize)
 	v.IngestionRate = 0.01
-	require.Equal(t, 1, StaticLimits(v).IngestionBurstSize("a"))
+	require.Equal(t, 1, StaticLimits(v).For("a").IngestionBurstSize)
 	v.IngestionRate = 100
-	require.Equal(t, 1000, StaticLimits(v).IngestionBurstSize("a"))
+	require.Equal(t, 1000, StaticLimits(v).For("a").IngestionBurstSize)
 	v.IngestionBurstSize = 50
-	require.Equal(t, 50, StaticLimits(v).IngestionBurstSize("a"))
+	require.Equal(t, 50, StaticLimits(v).For("a").IngestionBurstSize)
 }
 
 func TestFlagsSetTheDefaults(t *testing.T) {
@@ -318,7 +318,7 @@ func TestFlagsSetTheDefaults(t *testing.T) {
 func TestGettersDoNotAllocate(t *testing.T) {
 	l, _ := newTestLimits(t, "overrides: {a: {max_global_series_per_user: 7}}")
 	require.NoError(t, l.Reload())
-	require.Zero(t, testing.AllocsPerRun(100, func() { _ = l.MaxSeries("a") + l.MaxLabelNamesPerSeries("b") }))
+	require.Zero(t, testing.AllocsPerRun(100, func() { _, _ = l.For("a"), l.For("b") }))
 }
 
 func TestSystemTenantKeepsResourcesOfBuiltInAlerts(t *testing.T) {
@@ -357,7 +357,8 @@ func TestWarningAboutLimitsThatCanStopBuiltInAlerts(t *testing.T) {
 			require.NoError(t, os.WriteFile(cfg.OverridesFile, []byte("overrides: "+c.overrides), 0o600))
 		}
 		var log strings.Builder
-		l, err := NewLimits(cfg, slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelWarn})), nil)
+		handler := slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelWarn})
+		l, err := NewLiveLimits(cfg, slog.New(handler), nil)
 		require.NoError(t, err)
 		require.NoError(t, l.Reload())
 		require.Equal(t, c.want == "", log.Len() == 0, "%+v: %s", c, &log)

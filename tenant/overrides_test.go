@@ -23,19 +23,19 @@ func TestSharedLimitNamesAreReviewed(t *testing.T) {
 func TestFileDefaultsApplyToUnlistedTenants(t *testing.T) {
 	l, write := newTestLimits(t, "overrides: {removed: {max_global_series_per_user: 1}}")
 	require.NoError(t, l.Reload())
-	epoch := l.Epoch("unlisted")
+	epoch := l.For("unlisted").Epoch
 
 	write("overrides: {listed: {ingestion_rate: 5}, blank: }\ndefaults: {max_global_series_per_user: 7}")
 	require.NoError(t, l.Reload())
 	for _, id := range []string{"listed", "blank", "unlisted", "removed"} {
-		require.Equal(t, 7, l.MaxSeries(id), id)
+		require.Equal(t, 7, l.For(id).MaxGlobalSeriesPerUser, id)
 	}
-	require.Zero(t, l.MaxSeries(System))
-	require.NotEqual(t, epoch, l.Epoch("unlisted"))
+	require.Zero(t, l.For(System).MaxGlobalSeriesPerUser)
+	require.NotEqual(t, epoch, l.For("unlisted").Epoch)
 
 	write("{}")
 	require.NoError(t, l.Reload())
-	require.Zero(t, l.MaxSeries("unlisted")+l.MaxSeries("listed"))
+	require.Zero(t, l.For("unlisted").MaxGlobalSeriesPerUser+l.For("listed").MaxGlobalSeriesPerUser)
 }
 
 func TestOverridesAcceptMergeKeys(t *testing.T) {
@@ -47,8 +47,8 @@ overrides:
   a: {ingestion_rate: 3_000, <<: [*small, *large], external_labels: {<<: *labels, b: z}}`)
 	require.NoError(t, l.Reload())
 	require.Equal(t, []any{3000., 1_000_000, 2, `{a="x", b="z"}`, 2}, []any{
-		l.IngestionRate("a"), l.MaxSeries("a"), l.MaxDeletions("a"), l.ExternalLabels("a").String(),
-		l.MaxSeries("merged"),
+		l.For("a").IngestionRate, l.For("a").MaxGlobalSeriesPerUser, l.For("a").MaxDeletions,
+		l.For("a").ExternalLabels.String(), l.For("merged").MaxGlobalSeriesPerUser,
 	})
 }
 
@@ -117,7 +117,7 @@ func TestFileOfPreviousReleaseKeepsItsMeaning(t *testing.T) {
 	got, err := ParseOverrides([]byte(shared+"  b: {retention_period: 1y}"), base)
 	require.NoError(t, err)
 	require.Zero(t, got.Tenants["a"].IngestionRate)
-	require.True(t, newTenantLimits(got.Tenants["a"], 1).blockedQueries[0].Matches("sum(slow)", "sum(slow)"))
+	require.True(t, resolve(got.Tenants["a"], 1).BlockedQueries[0].Matches("sum(slow)", "sum(slow)"))
 
 	for _, rest := range []string{
 		"", "  b: {typo: 1}", "  b: {retention_period: 1y}\ndefaults: {}", "  b: {retention_period: 1y}\nx-a: {}",

@@ -107,19 +107,3 @@ func IsFilter(rule *relabel.Config) bool {
 	filters := []relabel.Action{relabel.Keep, relabel.KeepEqual, relabel.Drop, relabel.DropEqual}
 	return slices.Contains(filters, rule.Action)
 }
-
-// SeriesRules holds the limits that change or drop the series of a tenant's writes. The caller must not modify them.
-type SeriesRules struct {
-	// Epoch is the result of Limits.Epoch for the version of the limits that has these rules.
-	Epoch uint64
-	// Relabeling holds metric_relabel_configs.
-	Relabeling []*relabel.Config
-	// Drop holds drop_series, which applies after relabeling. It may be nil.
-	Drop *DropList
-}
-
-// SeriesRules returns the tenant's rules. All fields come from one version of the limits.
-func (l *limitsByTenant) SeriesRules(id string) SeriesRules {
-	t := l.forTenant(id)
-	return SeriesRules{Epoch: t.epoch, Relabeling: t.metricRelabeling, Drop: t.dropSeries}
-}

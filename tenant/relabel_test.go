@@ -41,7 +41,7 @@ overrides:
 	// The default regex would drop every alert.
 	l, _ := newTestLimits(t, fmt.Sprintf(rule, "alert_relabel_configs", "regex"))
 	require.NoError(t, l.Reload())
-	require.Empty(t, l.AlertRelabelConfigs("a")[0].Regex.String())
+	require.Empty(t, l.For("a").AlertRelabelConfigs[0].Regex.String())
 
 	for _, field := range []string{"regex", "separator", "replacement"} {
 		_, err := ParseOverrides(fmt.Appendf(nil, rule, "metric_relabel_configs", field), DefaultValues())

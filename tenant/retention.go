@@ -128,16 +128,3 @@ type RetentionRule struct {
 	keepText           string
 	matchers, inverses []*labels.Matcher
 }
-
-// RetentionRules returns the tenant's retention by selector, or nil if it has no rules.
-func (l *limitsByTenant) RetentionRules(id string) *RetentionRules { return l.forTenant(id).retention }
-
-// RetentionPeriod returns the longest time for which any series of the tenant is kept, or 0 for forever.
-// A rule of retention_by_selector can make it longer than the setting retention_period.
-func (l *limitsByTenant) RetentionPeriod(id string) time.Duration {
-	t := l.forTenant(id)
-	if t.retention == nil {
-		return t.RetentionPeriod
-	}
-	return t.retention.Longest()
-}

@@ -71,8 +71,8 @@ func TestRetentionPeriodIsTheLongestKeep(t *testing.T) {
 	} {
 		l := StaticLimits(DefaultValues())
 		require.NoError(t, l.apply([]byte("overrides: {a: {"+settings+"}}")))
-		require.Equal(t, want, l.RetentionPeriod("a"), settings)
-		require.Nil(t, l.RetentionRules("b"))
+		require.Equal(t, want, l.For("a").RetentionPeriod, settings)
+		require.Nil(t, l.For("b").RetentionRules)
 	}
 }
 

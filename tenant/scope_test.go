@@ -38,9 +38,9 @@ func TestSmallestLimitIgnoresZero(t *testing.T) {
 func TestRuleSourceTenantsAcceptsBothSyntaxes(t *testing.T) {
 	for _, setting := range []NameList{"b, team-*", `["b", "team-*"]`} {
 		l := StaticLimits(Values{RuleSourceTenants: setting, MaxTenantsPerQuery: 3})
-		require.NoError(t, l.CheckRuleSources("a", []string{"a", "b", "team-x"}))
-		require.Equal(t, errkind.Forbidden, errkind.Of(l.CheckRuleSources("a", []string{"b", "c"})))
-		require.ErrorContains(t, l.CheckRuleSources("a", []string{"a", "b", "team-x", "team-y"}),
+		require.NoError(t, CheckRuleSources(l, "a", []string{"a", "b", "team-x"}))
+		require.Equal(t, errkind.Forbidden, errkind.Of(CheckRuleSources(l, "a", []string{"b", "c"})))
+		require.ErrorContains(t, CheckRuleSources(l, "a", []string{"a", "b", "team-x", "team-y"}),
 			"max_tenants_per_query")
 	}
 }

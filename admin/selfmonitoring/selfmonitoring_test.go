@@ -74,7 +74,7 @@ func newTest(
 	t.Helper()
 	var cfg tenant.LimitsConfig
 	cfg.RegisterFlags(flag.NewFlagSet("", flag.ContinueOnError))
-	limits, err := tenant.NewLimits(cfg, slog.New(slog.DiscardHandler), nil)
+	limits, err := tenant.NewLiveLimits(cfg, slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)
 	s := &store{samples: map[string][]ingesterapi.Float{}, metadata: map[string]ingesterapi.Metadata{}}
 	memory := inflight.New(inflight.Config{MaxBytes: 1 << 30, MaxRequests: 2}, tenant.ClientKey,

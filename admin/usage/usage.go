@@ -109,7 +109,7 @@ const minGrowthBase = 100
 // To show growth, each entry has both a current and an earlier series count. The "since" result is
 // the time of the earlier count, in Unix milliseconds.
 func Aggregate(
-	r *ring.Ring, reports map[string]Report, limits *tenant.Limits, named ...string,
+	r *ring.Ring, reports map[string]Report, limits tenant.LimitsSource, named ...string,
 ) (_ []*Tenant, since int64) {
 	byID, all := map[string]*Tenant{}, []*Tenant{}
 	entry := func(id string) *Tenant {
@@ -179,7 +179,7 @@ func Aggregate(
 		t.Series, t.SeriesBefore = uint64(series[t]+0.5), uint64(before[t]+0.5)
 		t.ActiveSeries = uint64(active[t] + 0.5)
 		t.Growth = (float64(t.Series) - float64(t.SeriesBefore)) / max(minGrowthBase, float64(t.SeriesBefore))
-		v := limits.Values(t.Tenant)
+		v := limits.For(t.Tenant)
 		t.MaxSeries, t.IngestionRate = v.MaxGlobalSeriesPerUser, v.IngestionRate
 	}
 	return all, slices.Concat(earlier.zones...).since()

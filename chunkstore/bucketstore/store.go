@@ -18,6 +18,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/indexbuild"
 	"github.com/duramendb/duramen/chunkstore/reader"
 	"github.com/duramendb/duramen/internal/memory"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // Config configures the disk cache and memory budgets for reading blocks.
@@ -66,7 +67,7 @@ type Store struct {
 // Before closing the Store, the caller must close all read sessions that it opened through
 // Store.Source.
 func Open(
-	cfg Config, opts Options, bkt bucket.Bucket, manifests Manifests, limits reader.Limits,
+	cfg Config, opts Options, bkt bucket.Bucket, manifests Manifests, limits tenant.LimitsSource,
 	now func() time.Time,
 	log *slog.Logger, reg prometheus.Registerer,
 ) (_ *Store, err error) {

@@ -18,6 +18,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/objectset"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/memaccount"
+	"github.com/duramendb/duramen/tenant"
 )
 
 const (
@@ -46,14 +47,6 @@ const (
 	maxClockSkew = time.Hour
 )
 
-// Limits provides the per-tenant limits.
-type Limits interface {
-	// MaxMetadata returns the maximum number of metric families for which metadata is stored.
-	MaxMetadata(tenantID string) int
-	// RetentionPeriod returns how long samples are kept. 0 means forever.
-	RetentionPeriod(tenantID string) time.Duration
-}
-
 // Entry is the metadata of a metric family.
 type Entry struct {
 	ingesterapi.Metadata
@@ -78,12 +71,12 @@ type Store struct {
 	Accounts *memaccount.Accounts
 
 	objects objectset.Set[object]
-	limits  Limits
+	limits  tenant.LimitsSource
 	now     func() time.Time
 }
 
 // New returns a Store for the given bucket.
-func New(bkt bucket.Bucket, limits Limits, now func() time.Time, log *slog.Logger) *Store {
+func New(bkt bucket.Bucket, limits tenant.LimitsSource, now func() time.Time, log *slog.Logger) *Store {
 	set := objectset.Set[object]{Bucket: bkt, Prefix: prefix, Version: formatVersion, MaxBytes: maxBytes, Log: log}
 	return &Store{objects: set, limits: limits, now: now}
 }
@@ -139,7 +132,7 @@ func (s *Store) Save(ctx context.Context, tenantID string, entries []Entry) erro
 // RefreshInterval returns the interval at which unchanged metadata must be saved again, so that it
 // does not expire. Without retention, the interval is infinite.
 func (s *Store) RefreshInterval(tenantID string) time.Duration {
-	if retention := s.limits.RetentionPeriod(tenantID); retention > 0 {
+	if retention := s.limits.For(tenantID).RetentionPeriod; retention > 0 {
 		return max(retention/8, ResendInterval)
 	}
 	return math.MaxInt64
@@ -164,7 +157,7 @@ func (s *Store) mergeInto(all map[string]Entry) func(object) error {
 // trim returns the most recently received entries, up to the tenant's limit and an encoded size. It omits the entries
 // that have expired or were received before the time "oldest".
 func (s *Store) trim(tenantID string, all map[string]Entry, oldest int64, size int) []Entry {
-	if retention := s.limits.RetentionPeriod(tenantID); retention > 0 {
+	if retention := s.limits.For(tenantID).RetentionPeriod; retention > 0 {
 		// Metadata must outlive the samples. The stored time can lag by one refresh interval in the
 		// ingester, by another in Save, and by the time since the metadata was last resent.
 		lag := 2*s.RefreshInterval(tenantID) + ResendInterval
@@ -175,7 +168,7 @@ func (s *Store) trim(tenantID string, all map[string]Entry, oldest int64, size i
 		return cmp.Or(cmp.Compare(b.SeenAt, a.SeenAt), cmp.Compare(a.Family, b.Family))
 	})
 	entries = slices.DeleteFunc(entries, func(e Entry) bool { return e.SeenAt < oldest })
-	limit, bytes := s.limits.MaxMetadata(tenantID), 0
+	limit, bytes := s.limits.For(tenantID).MaxMetadataPerUser, 0
 	for n, e := range entries {
 		texts := escapedLen(e.Family) + escapedLen(e.Help) + escapedLen(e.Unit)
 		if n >= limit || bytes/maxEntryBytes >= limit || bytes+texts+(n+1)*entryOverhead > size {

@@ -19,6 +19,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/memaccount"
+	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/faultbucket"
 )
 
@@ -42,10 +43,11 @@ func newFixture(t *testing.T) *fixture {
 	return f
 }
 
-func (f *fixture) clock() time.Time                     { return f.now }
-func (f *fixture) MaxMetadata(string) int               { return f.limit }
-func (f *fixture) RetentionPeriod(string) time.Duration { return f.retention }
-func (f *fixture) keys() []string                       { return buckettest.Keys(f.t, f, prefix, true) }
+func (f *fixture) clock() time.Time { return f.now }
+func (f *fixture) For(string) *tenant.Limits {
+	return &tenant.Limits{Values: tenant.Values{MaxMetadataPerUser: f.limit}, RetentionPeriod: f.retention}
+}
+func (f *fixture) keys() []string { return buckettest.Keys(f.t, f, prefix, true) }
 
 func (f *fixture) Put(ctx context.Context, key string, r io.Reader, size int64) error {
 	if f.beforePut != nil {

@@ -14,6 +14,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/reader"
 	"github.com/duramendb/duramen/chunkstore/tombstone"
 	"github.com/duramendb/duramen/internal/memory"
+	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/samples"
 )
 
@@ -37,11 +38,6 @@ type storeOptions struct {
 	disk string
 }
 
-type noLimits struct{}
-
-func (noLimits) MaxFetchedSeriesPerQuery(string) int       { return 0 }
-func (noLimits) MaxFetchedChunkBytesPerQuery(string) int64 { return 0 }
-
 // newStore returns a store that reads from bkt, and a function that closes it.
 func newStore(t testing.TB, bkt bucket.Bucket, s storeOptions) (st store, closeStore func()) {
 	t.Helper()
@@ -61,7 +57,7 @@ func newStore(t testing.TB, bkt bucket.Bucket, s storeOptions) (st store, closeS
 		require.NoError(t, err)
 	}
 	local, err := reader.NewBucketSource(cfg, indexes.Bucket(), indexes, disk,
-		memory.NewPool(memory.PoolConfig{Bytes: memoryBytes}, nil), noLimits{}, nopLog, nil)
+		memory.NewPool(memory.PoolConfig{Bytes: memoryBytes}, nil), &tenant.Limits{}, nopLog, nil)
 	require.NoError(t, err)
 	return store{reader.New(local)}, func() {
 		require.NoError(t, local.Close())

@@ -38,6 +38,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/tombstone"
 	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/samplemerge"
+	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/samples"
 )
 
@@ -177,8 +178,10 @@ type testLimits struct {
 	bytes  int64
 }
 
-func (l testLimits) MaxFetchedSeriesPerQuery(string) int       { return l.series }
-func (l testLimits) MaxFetchedChunkBytesPerQuery(string) int64 { return l.bytes }
+func (l testLimits) For(string) *tenant.Limits {
+	v := tenant.Values{MaxFetchedSeriesPerQuery: l.series, MaxFetchedChunkBytesPerQuery: l.bytes}
+	return &tenant.Limits{Values: v}
+}
 
 // testIndexEnsurer rebuilds the series index from the block's TSDB index on every call.
 type testIndexEnsurer struct {

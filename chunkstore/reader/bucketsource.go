@@ -21,6 +21,7 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/readcost"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // BucketSource is a Source that reads blocks directly from object storage. It caches index data in
@@ -34,7 +35,7 @@ type BucketSource struct {
 	indexes        IndexEnsurer
 	ranges         *cache.Ranges
 	pool           *memory.Pool
-	limits         Limits
+	limits         tenant.LimitsSource
 	log            *slog.Logger
 	metrics        *metrics
 	dec            *seriesindex.Decoder
@@ -65,8 +66,8 @@ type blockKey struct {
 // NewBucketSource returns a Source that reads blocks from bkt. If disk is nil, no disk cache is
 // used. NewBucketSource does no I/O. The caller must call Close after all sessions are closed.
 func NewBucketSource(
-	cfg Config, bkt bucket.Bucket, indexes IndexEnsurer, disk *cache.Disk, pool *memory.Pool, limits Limits,
-	log *slog.Logger, reg prometheus.Registerer,
+	cfg Config, bkt bucket.Bucket, indexes IndexEnsurer, disk *cache.Disk, pool *memory.Pool,
+	limits tenant.LimitsSource, log *slog.Logger, reg prometheus.Registerer,
 ) (*BucketSource, error) {
 	cfg.ParallelBlocks = cmp.Or(cfg.ParallelBlocks, defaultParallelBlocks)
 	dec, err := seriesindex.NewDecoder()

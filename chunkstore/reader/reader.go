@@ -251,15 +251,6 @@ type IndexEnsurer interface {
 	Ensure(ctx context.Context, tenant string, b manifest.Block) (block.SeriesIndex, error)
 }
 
-// Limits provides the per-tenant limits on the data that one query may read. Zero means no limit.
-type Limits interface {
-	// MaxFetchedSeriesPerQuery limits the number of distinct series. A Source checks it per block,
-	// which gives a lower bound. The exact count is checked after merging.
-	MaxFetchedSeriesPerQuery(tenant string) int
-	// MaxFetchedChunkBytesPerQuery limits the total size of the chunks, as stored in the blocks.
-	MaxFetchedChunkBytesPerQuery(tenant string) int64
-}
-
 // ErrCorrupt is returned if an object of a block exists but is invalid, or is inconsistent with the
 // block's other objects.
 var ErrCorrupt = errors.New("object is corrupt")

@@ -448,10 +448,10 @@ func (s *session) checkLimits(series, bytes int64) error {
 			"query reads at least %d %s, but the limit for tenant %s is %d (%s): select fewer series or a "+
 				"shorter time range, or %s", n, unit, s.tenant, limit, setting, tenant.RaiseHint)
 	}
-	if limit := int64(s.l.limits.MaxFetchedSeriesPerQuery(s.tenant)); limit > 0 && series > limit {
+	if limit := int64(s.l.limits.For(s.tenant).MaxFetchedSeriesPerQuery); limit > 0 && series > limit {
 		return reject("series", series, limit, "max_fetched_series_per_query")
 	}
-	if limit := s.l.limits.MaxFetchedChunkBytesPerQuery(s.tenant); limit > 0 && bytes > limit {
+	if limit := s.l.limits.For(s.tenant).MaxFetchedChunkBytesPerQuery; limit > 0 && bytes > limit {
 		return reject("bytes of chunks from blocks", bytes, limit, "max_fetched_chunk_bytes_per_query")
 	}
 	return nil

@@ -23,6 +23,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/seriesindex"
 	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/samplemerge"
+	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/blockgen"
 	"github.com/duramendb/duramen/test/cputime"
 	"github.com/duramendb/duramen/test/testseed"
@@ -68,17 +69,12 @@ func storedRollup(t *testing.T, bkt bucket.Bucket, r manifest.Rollup) map[string
 	return all
 }
 
-type noFetchLimits struct{}
-
-func (noFetchLimits) MaxFetchedSeriesPerQuery(string) int       { return 0 }
-func (noFetchLimits) MaxFetchedChunkBytesPerQuery(string) int64 { return 0 }
-
 // queriedRollup encodes the samples that the query path returns for the time range of r.
 func (w *fixture) queriedRollup(t *testing.T, bkt bucket.Bucket, r manifest.Rollup) map[string][]rollupDay {
 	log := slog.New(slog.DiscardHandler)
 	indexes := indexbuild.New(indexbuild.Config{Dir: t.TempDir()}, bkt, nil, time.Now, log, nil)
 	src, err := reader.NewBucketSource(reader.Config{}, indexes.Bucket(), indexes, nil,
-		memory.NewPool(memory.PoolConfig{Bytes: 64 << 20}, nil), noFetchLimits{}, log, nil)
+		memory.NewPool(memory.PoolConfig{Bytes: 64 << 20}, nil), &tenant.Limits{}, log, nil)
 	require.NoError(t, err)
 	q, err := reader.New(src).ChunkQuerier(tenantID, w.job(1).Inputs, nil, r.MinTime, r.MaxTime-1)
 	require.NoError(t, err)

@@ -87,7 +87,7 @@ func newFixture(t testing.TB, days int) *fixture {
 	sidecars := indexbuild.New(indexbuild.Config{Dir: tempDir(t)}, w.bkt, nil, w.clock.now, nopLog, nil)
 	cfg := reader.Config{ParallelBlocks: 4} // No caches, so that a deleted object causes a read error.
 	local, err := reader.NewBucketSource(cfg, sidecars.Bucket(), sidecars, nil,
-		memory.NewPool(memory.PoolConfig{Bytes: 32 << 20}, nil), noLimits{}, nopLog, nil)
+		memory.NewPool(memory.PoolConfig{Bytes: 32 << 20}, nil), noLimits, nopLog, nil)
 	require.NoError(t, err)
 	w.reads = reader.New(local)
 	w.close = func() {
@@ -126,31 +126,17 @@ func (w *fixture) putSlots(t testing.TB, r *rand.Rand, o blockgen.ReplicatedOpti
 	w.put(t, s)
 }
 
-type noLimits struct{}
-
-func (noLimits) MaxFetchedSeriesPerQuery(string) int       { return 0 }
-func (noLimits) MaxFetchedChunkBytesPerQuery(string) int64 { return 0 }
-
-func (noLimits) RetentionRules(string) *tenant.RetentionRules { return nil }
-
-func (noLimits) RetentionPeriod(string) time.Duration      { return 0 }
-func (noLimits) PackBlocksAfter(string) time.Duration      { return 0 }
-func (noLimits) UnpackBlocks(string) bool                  { return false }
-func (noLimits) RollupInterval(string) time.Duration       { return 0 }
-func (noLimits) RetentionGracePeriod(string) time.Duration { return 0 }
-func (noLimits) OutOfOrderTimeWindow(string) time.Duration { return 3 * time.Hour }
+var noLimits = &tenant.Limits{Values: tenant.Values{OutOfOrderTimeWindow: 3 * time.Hour}}
 
 // limits provides the retention settings of a fixture.
-type limits struct {
-	noLimits
+type limits struct{ w *fixture }
 
-	w *fixture
+func (l limits) For(string) *tenant.Limits {
+	v := *noLimits
+	v.RetentionPeriod, v.RetentionGracePeriod = l.w.retention, l.w.grace
+	v.PackBlocksAfter, v.UnpackBlocks = l.w.packAfter, l.w.unpack.Load()
+	return &v
 }
-
-func (l limits) RetentionPeriod(string) time.Duration      { return l.w.retention }
-func (l limits) RetentionGracePeriod(string) time.Duration { return l.w.grace }
-func (l limits) PackBlocksAfter(string) time.Duration      { return l.w.packAfter }
-func (l limits) UnpackBlocks(string) bool                  { return l.w.unpack.Load() }
 
 // singleProcess is a cluster of one process whose ingesters have uploaded all samples.
 type singleProcess struct{ clock *clock }

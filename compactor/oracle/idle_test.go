@@ -61,7 +61,7 @@ func TestIdleTenantsCostLittle(t *testing.T) {
 		var cc compactor.Config
 		cc.RegisterFlags(flag.NewFlagSet("", flag.ContinueOnError))
 		opts := compactor.Options{Dir: dir, Writer: manifest.CompactorWriter + "a", RewriteDelay: time.Hour}
-		c, err := compactor.New(cc, opts, bkt, owner, noLimits{},
+		c, err := compactor.New(cc, opts, bkt, owner, noLimits,
 			singleProcess{&clock{t: time.Now()}}, time.Now, nopLog, nil)
 		require.NoError(t, err)
 		sweeping, compacting := r.Service(), c.Service()

@@ -22,6 +22,7 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/tenant"
 )
 
 const (
@@ -42,16 +43,10 @@ const (
 // ProbeFunc reports for each probe whether the tenant has a matching sample.
 type ProbeFunc func(ctx context.Context, tenantID string, probes []ingesterapi.Probe) ([]bool, error)
 
-// Limits provides the per-tenant limits of the audit.
-type Limits interface {
-	HALabels(tenantID string) (cluster, replica string)
-	MaxHAClusters(tenantID string) int
-}
-
 // Auditor audits the standbys that write to one distributor. It is safe for concurrent use.
 type Auditor struct {
 	probe    ProbeFunc
-	limits   Limits
+	limits   tenant.LimitsSource
 	accounts *memaccount.Accounts
 	log      *slog.Logger
 
@@ -68,7 +63,8 @@ type Auditor struct {
 
 // New returns an Auditor. accounts and reg may be nil.
 func New(
-	probe ProbeFunc, limits Limits, accounts *memaccount.Accounts, log *slog.Logger, reg prometheus.Registerer,
+	probe ProbeFunc, limits tenant.LimitsSource, accounts *memaccount.Accounts, log *slog.Logger,
+	reg prometheus.Registerer,
 ) *Auditor {
 	return &Auditor{
 		probe: probe, limits: limits, accounts: accounts, log: log,
@@ -105,7 +101,7 @@ func (a *Auditor) Run(ctx context.Context) error {
 // Standby returns the state of a replica whose samples are dropped, or nil if the tenant has no room for it.
 // It retains the names in source.
 func (a *Auditor) Standby(tenantID string, source hapair.Source, now time.Time) *Standby {
-	maxPairs := a.limits.MaxHAClusters(tenantID)
+	maxPairs := a.limits.For(tenantID).MaxHAClusters
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	standbys := a.tenants[tenantID]

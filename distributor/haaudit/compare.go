@@ -80,7 +80,7 @@ func (a *Auditor) selectWitness(ctx context.Context, tenantID string, missing []
 	scraped := slices.DeleteFunc(slices.Clone(missing), func(e series) bool {
 		return !e.labels.Has(model.InstanceLabel)
 	})
-	clusterLabel, _ := a.limits.HALabels(tenantID)
+	clusterLabel := a.limits.For(tenantID).HAClusterLabel
 	targets, err := a.findMissing(ctx, tenantID, scraped, func(e series) ingesterapi.Probe {
 		p := newestProbeOf(e)
 		p.Labels, p.Partial = e.labels.MatchLabels(true, clusterLabel, model.JobLabel, model.InstanceLabel), true

@@ -29,7 +29,7 @@ const sweepTicks = 30
 
 // NewTracker returns a Tracker that reaches the voters through members.
 func NewTracker(
-	members *memberrpc.Node, limits Limits, accounts *memaccount.Accounts, reg prometheus.Registerer,
+	members *memberrpc.Node, limits tenant.LimitsSource, accounts *memaccount.Accounts, reg prometheus.Registerer,
 ) *Tracker {
 	return newTracker(ringElectorate{members}, limits, accounts, reg)
 }
@@ -78,7 +78,7 @@ func parseClaim(params url.Values) (c claim, err error) {
 // The service must be running before members serves requests.
 func NewVoterService(
 	dir string, members *memberrpc.Node, node *gossip.Node, isDeleting func(tenantID string) bool,
-	limits Limits, accounts *memaccount.Accounts, now func() time.Time,
+	limits tenant.LimitsSource, accounts *memaccount.Accounts, now func() time.Time,
 	log *slog.Logger, reg prometheus.Registerer,
 ) *service.Service {
 	v := newVoter(ringHost{node, isDeleting}, dirStore{dir, log}, limits, now, log, reg)

@@ -50,12 +50,6 @@ const (
 	MaxNameBytes = 512
 )
 
-// Limits provides the per-tenant limits for HA pairs.
-type Limits interface {
-	HAFailoverTimeout(tenantID string) time.Duration
-	MaxHAClusters(tenantID string) int
-}
-
 // Source identifies one replica of one of a tenant's HA pairs.
 type Source struct{ Cluster, Replica string }
 

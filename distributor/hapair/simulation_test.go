@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/ringtest"
 )
 
@@ -26,13 +27,9 @@ const (
 
 var errUnreachable = errors.New("unreachable")
 
-type fixedLimits struct {
-	timeout     time.Duration
-	maxClusters int
+func fixedLimits(timeout time.Duration, maxClusters int) *tenant.Limits {
+	return &tenant.Limits{Values: tenant.Values{HAFailoverTimeout: timeout, MaxHAClusters: maxClusters}}
 }
-
-func (l fixedLimits) HAFailoverTimeout(string) time.Duration { return l.timeout }
-func (l fixedLimits) MaxHAClusters(string) int               { return l.maxClusters }
 
 // memoryStore is a store that survives the restart of a simulated ingester.
 type memoryStore struct {
@@ -228,7 +225,7 @@ func (s *simulation) addIngester(zone string, ordinal int) *simIngester {
 
 func (i *simIngester) start() {
 	now := func() time.Time { return i.sim.now.Add(i.skew) }
-	i.voter = newVoter(i, i.disk, fixedLimits{i.sim.timeout, 10}, now, slog.New(slog.DiscardHandler), nil)
+	i.voter = newVoter(i, i.disk, fixedLimits(i.sim.timeout, 10), now, slog.New(slog.DiscardHandler), nil)
 	must(i.voter.load())
 }
 

@@ -13,7 +13,7 @@ func TestDiskWritesOfClaimDoNotGrowWithPairs(t *testing.T) {
 	const pairs = 40
 	s := newDirStore(t)
 	v := newTestVoter(t, s)
-	v.limits = fixedLimits{simTimeout, pairs}
+	v.limits = fixedLimits(simTimeout, pairs)
 	v.claimAfter(0, "0", "a")
 	stat := func() os.FileInfo {
 		info, err := os.Stat(filepath.Join(s.dir, tenantPrefix+simTenant))

@@ -14,6 +14,7 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/tenant"
 )
 
 const (
@@ -91,7 +92,7 @@ type electorate interface {
 // voters and caches their votes. It is safe for concurrent use, and must be closed.
 type Tracker struct {
 	electorate electorate
-	limits     Limits
+	limits     tenant.LimitsSource
 	accounts   *memaccount.Accounts
 	claims     *prometheus.CounterVec
 
@@ -114,7 +115,9 @@ type trackedPair struct {
 	changed chan struct{} // closed and replaced when a voter responds
 }
 
-func newTracker(e electorate, limits Limits, accounts *memaccount.Accounts, reg prometheus.Registerer) *Tracker {
+func newTracker(
+	e electorate, limits tenant.LimitsSource, accounts *memaccount.Accounts, reg prometheus.Registerer,
+) *Tracker {
 	t := &Tracker{electorate: e, limits: limits, accounts: accounts, tenants: map[string]map[string]*trackedPair{}}
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	t.claims = promauto.With(reg).NewCounterVec(prometheus.CounterOpts{
@@ -164,7 +167,8 @@ func (t *Tracker) Decide(ctx context.Context, tenantID string, batches []Batch, 
 // decideCached decides the batches from the cached votes, and starts the necessary claims. If a
 // batch is undecided, it returns the reason and a channel that is closed when there is a new vote.
 func (t *Tracker) decideCached(tenantID string, batches []Batch, now time.Time) (changed <-chan struct{}, err error) {
-	timeout, maxClusters := t.limits.HAFailoverTimeout(tenantID), t.limits.MaxHAClusters(tenantID)
+	limits := t.limits.For(tenantID)
+	timeout, maxClusters := limits.HAFailoverTimeout, limits.MaxHAClusters
 	for i := range batches {
 		b := &batches[i]
 		if b.MinTime > b.MaxTime {

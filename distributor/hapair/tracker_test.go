@@ -39,7 +39,7 @@ func (e *localElectorate) send(ctx context.Context, m ring.Member, c claim) (vot
 }
 
 func newTestTracker(t *testing.T) (*Tracker, *localElectorate) {
-	limits := fixedLimits{simTimeout, 2}
+	limits := fixedLimits(simTimeout, 2)
 	e := &localElectorate{byID: map[string]*Voter{}}
 	for _, id := range []string{"x", "y", "z"} {
 		host := ringHost{deleting: func(string) bool { return false }}

@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"github.com/duramendb/duramen/internal/memaccount"
+	"github.com/duramendb/duramen/tenant"
 )
 
 const (
@@ -71,7 +72,7 @@ type voterHost interface {
 type Voter struct {
 	host   voterHost
 	store  store
-	limits Limits
+	limits tenant.LimitsSource
 	now    func() time.Time
 	log    *slog.Logger
 
@@ -87,7 +88,8 @@ type Voter struct {
 }
 
 func newVoter(
-	host voterHost, s store, limits Limits, now func() time.Time, log *slog.Logger, reg prometheus.Registerer,
+	host voterHost, s store, limits tenant.LimitsSource, now func() time.Time, log *slog.Logger,
+	reg prometheus.Registerer,
 ) *Voter {
 	f := promauto.With(reg)
 	return &Voter{
@@ -151,7 +153,8 @@ func (v *Voter) claim(c claim) (vote, error) {
 	if v.host.isDeleting(c.Tenant) {
 		return vote{TenantDeleted: true}, nil
 	}
-	timeout, maxClusters := v.limits.HAFailoverTimeout(c.Tenant), v.limits.MaxHAClusters(c.Tenant)
+	limits := v.limits.For(c.Tenant)
+	timeout, maxClusters := limits.HAFailoverTimeout, limits.MaxHAClusters
 
 	t, err := v.lockTenant(c.Tenant)
 	if err != nil {

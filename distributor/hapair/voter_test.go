@@ -40,7 +40,7 @@ func newDirStore(t *testing.T) dirStore {
 
 func (v *testVoter) restart() {
 	host := ringHost{deleting: func(string) bool { return v.deleting }}
-	v.Voter = newVoter(host, v.store, fixedLimits{simTimeout, 2}, func() time.Time { return v.now },
+	v.Voter = newVoter(host, v.store, fixedLimits(simTimeout, 2), func() time.Time { return v.now },
 		slog.New(slog.DiscardHandler), nil)
 	v.accounts = newAccounts()
 	require.NoError(v.t, v.load())

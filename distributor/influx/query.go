@@ -20,7 +20,7 @@ var (
 
 // queryHandler accepts the statements with which clients prepare a database. They have no effect.
 type queryHandler struct {
-	limits   *tenant.Limits
+	limits   tenant.LimitsSource
 	mayWrite httpserver.Middleware
 }
 
@@ -45,7 +45,7 @@ func (h queryHandler) serve(w http.ResponseWriter, r *http.Request) {
 // listDatabases returns the limit influx_databases, and the database that the request selects.
 func (h queryHandler) listDatabases(w http.ResponseWriter, r *http.Request) {
 	id, _ := tenant.FromContext(r.Context()) // A request without a tenant gets the default limits.
-	names := strings.Split(h.limits.Influx(id).Databases, ",")
+	names := strings.Split(h.limits.For(id).InfluxDatabases, ",")
 	for i := range names {
 		names[i] = strings.TrimSpace(names[i])
 	}

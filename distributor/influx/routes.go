@@ -26,7 +26,7 @@ const version = "1.8-duramen"
 // Routes returns the routes for writes, and the routes that clients request before they write.
 // mayWrite is the access check for the permission to write.
 func Routes(
-	d *distributor.Distributor, limits *tenant.Limits, mayWrite httpserver.Middleware,
+	d *distributor.Distributor, limits tenant.LimitsSource, mayWrite httpserver.Middleware,
 	reg prometheus.Registerer,
 ) (table []httpserver.Route) {
 	textFields := promauto.With(reg).NewCounter(prometheus.CounterOpts{
@@ -89,7 +89,7 @@ func isCredential(parameter string) bool {
 // writeHandler serves the write API of one InfluxDB version.
 type writeHandler struct {
 	d          *distributor.Distributor
-	limits     *tenant.Limits
+	limits     tenant.LimitsSource
 	textFields prometheus.Counter
 	// partialPrefix starts the error of a partly stored request. It must be empty for version 2,
 	// because the Go client ignores errors that contain "partial write".
@@ -108,12 +108,12 @@ func (h writeHandler) serve(w http.ResponseWriter, req *http.Request) {
 				return errkind.New(errkind.Invalid, "the URL parameters have a semicolon or an invalid escape")
 			}
 			r.MergeAdvice = "rename the source, or set the limit influx_utf8_names"
-			s := h.limits.Influx(in.Tenant)
-			c = converter{r: r, body: in.Body, now: in.Now, suffix: s.ValueSuffix, utf8Names: s.UTF8Names}
+			l := h.limits.For(in.Tenant)
+			c = converter{r: r, body: in.Body, now: in.Now, suffix: l.InfluxValueSuffix, utf8Names: l.InfluxUTF8Names}
 			if c.unit, err = parsePrecision(query.Get("precision")); err != nil {
 				return err
 			}
-			if c.database, err = parseDatabase(query, s.DBLabel); err != nil {
+			if c.database, err = parseDatabase(query, l.InfluxDBLabel); err != nil {
 				return err
 			}
 			return c.convert()

@@ -46,7 +46,7 @@ func (l limits) settings() *settings {
 	if l.change != nil {
 		l.change(&v)
 	}
-	return settingsOf(tenant.StaticLimits(v), "")
+	return settingsOf(tenant.StaticLimits(v).For(""))
 }
 
 var (

@@ -23,6 +23,7 @@ import (
 	"github.com/duramendb/duramen/distributor/remotewrite"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/tenant"
 )
 
 const (
@@ -34,11 +35,11 @@ const (
 // send errors as plain text, so their routes must use WriteHTTPError and WriteGRPCError.
 type Receiver struct {
 	distributor *distributor.Distributor
-	limits      Limits
+	limits      tenant.LimitsSource
 }
 
 // NewReceiver returns a Receiver that writes to d.
-func NewReceiver(d *distributor.Distributor, limits Limits) *Receiver {
+func NewReceiver(d *distributor.Distributor, limits tenant.LimitsSource) *Receiver {
 	return &Receiver{d, limits}
 }
 
@@ -70,7 +71,7 @@ func (rc *Receiver) export(
 	u.TimeUnit = "nanoseconds"
 	u.ListRejected = true
 	u.Convert = func(in distributor.Input, r *remotewrite.Request) (err error) {
-		s, err = convert(req.Context(), in, isJSON, settingsOf(rc.limits, in.Tenant), r)
+		s, err = convert(req.Context(), in, isJSON, settingsOf(rc.limits.For(in.Tenant)), r)
 		return err
 	}
 	result, err := rc.distributor.WriteHTTP(w, req, u)

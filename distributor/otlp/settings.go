@@ -11,19 +11,6 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Limits provides the per-tenant settings of the conversion. They can change at runtime. See also
-// distributor.Limits.
-type Limits interface {
-	OTLP(tenantID string) tenant.OTLPSettings
-	// StartTimestamps reports whether start timestamps are stored.
-	StartTimestamps(tenantID string) bool
-	HALabels(tenantID string) (cluster, replica string)
-	MaxLabelNamesPerSeries(tenantID string) int
-	MaxLabelBytesPerSeries(tenantID string) int
-	MaxLabelNameLength(tenantID string) int
-	MaxLabelValueLength(tenantID string) int
-}
-
 // settings holds the limits of a tenant for the duration of one request.
 type settings struct {
 	prometheusremotewrite.Settings
@@ -36,8 +23,8 @@ type settings struct {
 	maxLabels, maxLabelBytes, maxNameLength, maxValueLength int
 }
 
-func settingsOf(limits Limits, tenantID string) *settings {
-	o := limits.OTLP(tenantID)
+func settingsOf(limits *tenant.Limits) *settings {
+	o := limits.OTLP
 	strategy := otlptranslator.TranslationStrategyOption(o.TranslationStrategy)
 	s := &settings{
 		Settings: prometheusremotewrite.Settings{
@@ -55,15 +42,15 @@ func settingsOf(limits Limits, tenantID string) *settings {
 			LabelNameUnderscoreSanitization:      o.LabelNameUnderscoreSanitization,
 			LabelNamePreserveMultipleUnderscores: o.LabelNamePreserveMultipleUnderscores,
 		},
-		storesStartTimestamps: limits.StartTimestamps(tenantID),
+		storesStartTimestamps: limits.StartTimestamps,
 		deriveInstance:        o.DeriveInstance,
 		droppedAttributes:     o.DropResourceAttributes,
-		maxLabels:             cmp.Or(limits.MaxLabelNamesPerSeries(tenantID), math.MaxInt),
-		maxLabelBytes:         cmp.Or(limits.MaxLabelBytesPerSeries(tenantID), math.MaxInt),
-		maxNameLength:         cmp.Or(limits.MaxLabelNameLength(tenantID), math.MaxInt),
-		maxValueLength:        cmp.Or(limits.MaxLabelValueLength(tenantID), math.MaxInt),
+		maxLabels:             cmp.Or(limits.MaxLabelNamesPerSeries, math.MaxInt),
+		maxLabelBytes:         cmp.Or(limits.MaxLabelBytesPerSeries, math.MaxInt),
+		maxNameLength:         cmp.Or(limits.MaxLabelNameLength, math.MaxInt),
+		maxValueLength:        cmp.Or(limits.MaxLabelValueLength, math.MaxInt),
 	}
-	s.clusterLabel, s.replicaLabel = limits.HALabels(tenantID)
+	s.clusterLabel, s.replicaLabel = limits.HAClusterLabel, limits.HAReplicaLabel
 	return s
 }
 

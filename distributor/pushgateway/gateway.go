@@ -46,7 +46,7 @@ type Gateway struct {
 	distributor *distributor.Distributor
 	scan        ScanFunc
 	bkt         bucket.Bucket
-	limits      *tenant.Limits
+	limits      tenant.LimitsSource
 	inflight    *inflight.Limiter
 	accounts    *memaccount.Accounts
 	owns        func(key string) bool
@@ -70,7 +70,7 @@ type tenantState struct {
 
 // New returns a Gateway. The function owns must report whether the ring assigns a key to this ruler.
 func New(
-	d *distributor.Distributor, scan ScanFunc, bkt bucket.Bucket, limits *tenant.Limits, memory *inflight.Limiter,
+	d *distributor.Distributor, scan ScanFunc, bkt bucket.Bucket, limits tenant.LimitsSource, memory *inflight.Limiter,
 	accounts *memaccount.Accounts, owns func(key string) bool, log *slog.Logger, reg prometheus.Registerer,
 ) *Gateway {
 	g := &Gateway{

@@ -129,7 +129,8 @@ func (p *push) add(s sample) error {
 // convert adds the samples of the body to r.
 func (p *push) convert(in distributor.Input, contentType string, r *remotewrite.Request) error {
 	addLabels := p.group.labeler()
-	haCluster, haReplica := p.limits.HALabels(p.tenantID)
+	limits := p.limits.For(p.tenantID)
+	haCluster, haReplica := limits.HAClusterLabel, limits.HAReplicaLabel
 	add := func(s *exposition.Sample) error {
 		s.T = p.t
 		name, key := s.Labels.Get(labels.MetricName), string(s.Labels.Bytes(nil))

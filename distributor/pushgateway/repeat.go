@@ -110,7 +110,8 @@ func (g *Gateway) repeat(ctx context.Context, tenantID string, state *tenantStat
 		}
 		idle = idle && len(p.samples) == 0
 
-		samples := repetition(p.samples, t, g.limits.PushgatewayKeep(tenantID), g.limits.DropSeries(tenantID))
+		limits := g.limits.For(tenantID)
+		samples := repetition(p.samples, t, limits.PushgatewayKeep, limits.DropSeries)
 		err := g.write(ctx, tenantID, t, slices.DeleteFunc(samples, p.excludes), waitWithoutSlot)
 		if errkind.Of(err).Retry() {
 			return err

@@ -17,16 +17,12 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/record"
-	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/ringtest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-var (
-	_ distributor.CachingPusher = (*Replicator)(nil)
-	_ Limits                    = (*tenant.Limits)(nil)
-)
+var _ distributor.CachingPusher = (*Replicator)(nil)
 
 // store is a fake ingester without a TSDB. It records the samples that it receives by series
 // labels, and detects samples that are sent for the wrong series.
@@ -228,11 +224,11 @@ func (c *cluster) Peer(m ring.Member) Peer {
 	return c.peers[m.ID]
 }
 
-// shards implements Limits with a fixed shard size. With a size larger than the cluster, the ring
+// shards implements Shards with a fixed shard size. With a size larger than the cluster, the ring
 // computes partitions on demand. With size 0, it computes all partitions.
 type shards int
 
-func (s shards) IngestionTenantShardSize(string) int { return int(s) }
+func (s shards) ShardSize(string) int { return int(s) }
 
 func testConfig() Config {
 	return Config{

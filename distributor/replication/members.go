@@ -26,11 +26,11 @@ type Peer interface {
 	Send(ctx context.Context, tenantID string, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error))
 }
 
-// Limits provides the per-tenant limits of the Replicator.
-type Limits interface {
-	// IngestionTenantShardSize returns the number of ingesters that a tenant's series are
+// Shards provides the size of the shuffle shard of each tenant.
+type Shards interface {
+	// ShardSize returns the number of ingesters that a tenant's series are
 	// distributed across. 0 means all ingesters.
-	IngestionTenantShardSize(tenantID string) int
+	ShardSize(tenantID string) int
 }
 
 // snapshot is an immutable list of the ingesters in one version of the ring.

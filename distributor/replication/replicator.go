@@ -80,7 +80,7 @@ type Replicator struct {
 	cfg    Config
 	rings  RingProvider
 	peers  PeerProvider
-	limits Limits
+	shards Shards
 	now    func() time.Time
 
 	budget      *tenantcache.Budget
@@ -105,9 +105,9 @@ type Replicator struct {
 
 // New returns a Replicator that writes to the ingesters in the ring. reg may be nil.
 func New(
-	cfg Config, rings RingProvider, peers PeerProvider, limits Limits, now func() time.Time, reg prometheus.Registerer,
+	cfg Config, rings RingProvider, peers PeerProvider, shards Shards, now func() time.Time, reg prometheus.Registerer,
 ) *Replicator {
-	r := &Replicator{cfg: cfg, rings: rings, peers: peers, limits: limits, now: now, staleRing: make(chan struct{}, 1)}
+	r := &Replicator{cfg: cfg, rings: rings, peers: peers, shards: shards, now: now, staleRing: make(chan struct{}, 1)}
 	r.budget = tenantcache.NewBudget(cfg.SeriesCacheBytes)
 	r.metrics = newMetrics(reg, r)
 	r.caches = tenantcache.New(r.budget, func(tenantID string, account *tenantcache.Account) *seriesCache {

@@ -225,7 +225,7 @@ type labeledSeries struct {
 func (p *push) route() error {
 	r := p.r
 	v := r.snapshot()
-	p.placement = p.cache.placementFor(v, r.limits.IngestionTenantShardSize(p.tenantID))
+	p.placement = p.cache.placementFor(v, r.shards.ShardSize(p.tenantID))
 
 	if n := len(v.members); len(p.filling) < n {
 		p.filling = append(p.filling, make([]*subrequest, n-len(p.filling))...)

@@ -21,20 +21,8 @@ import (
 	"github.com/duramendb/duramen/ingester"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/tenant"
 )
-
-// noLimits provides the same generous limits for every tenant.
-type noLimits struct{ startTimestamps bool }
-
-func (noLimits) Epoch(string) uint64                       { return 0 }
-func (noLimits) MaxSeriesPerMetric(string) int             { return 0 }
-func (noLimits) ConfiguredSeriesLimits(string) (int, int)  { return 0, 0 }
-func (noLimits) MaxSeries(string) int                      { return 0 }
-func (noLimits) RetentionPeriod(string) time.Duration      { return 0 }
-func (noLimits) MaxMetadata(string) int                    { return 10_000 }
-func (l noLimits) StartTimestamps(string) bool             { return l.startTimestamps }
-func (noLimits) MaxExemplars(string) int                   { return 10_000 }
-func (noLimits) OutOfOrderTimeWindow(string) time.Duration { return 6 * time.Hour }
 
 // memoryManifests stores the manifests of tenants in memory.
 type memoryManifests struct {
@@ -93,7 +81,10 @@ func newIngester(t testing.TB, startTimestamps bool) *ingester.Ingester {
 		Dir:          filepath.Join(t.TempDir(), "ingester"),
 		InventoryDir: t.TempDir(),
 		Writer:       "test",
-	}, bucket.NewInMemory(), &memoryManifests{m: map[string]*manifest.Manifest{}}, noLimits{startTimestamps},
+	}, bucket.NewInMemory(), &memoryManifests{m: map[string]*manifest.Manifest{}}, &tenant.Limits{Values: tenant.Values{
+		StartTimestamps:    startTimestamps,
+		MaxMetadataPerUser: 10_000, MaxExemplarsPerUser: 10_000, OutOfOrderTimeWindow: 6 * time.Hour,
+	}},
 		func() time.Time { return testStart }, slog.New(slog.DiscardHandler), prometheus.NewRegistry())
 	require.NoError(t, err)
 	s := i.Service()

@@ -19,6 +19,7 @@ import (
 
 	"github.com/duramendb/duramen/ingester/activeseries"
 	"github.com/duramendb/duramen/ring/locallimits"
+	"github.com/duramendb/duramen/tenant"
 )
 
 const (
@@ -30,15 +31,18 @@ const (
 	inHeadFactor, inHeadBase = 10, 10_000
 )
 
-// Limits provides the series limits of each tenant. 0 means no limit. Limits may change at run time.
-type Limits interface {
-	// MaxSeries and MaxSeriesPerMetric return the limits that this ingester enforces. In a cluster,
-	// they are its share of the configured limits.
-	MaxSeries(tenantID string) int
-	MaxSeriesPerMetric(tenantID string) int
-	// ConfiguredSeriesLimits returns the limits as the operator has set them, for error messages.
-	ConfiguredSeriesLimits(tenantID string) (perTenant, perMetric int)
+// Cluster relates the series of one ingester to those of the whole cluster. locallimits.Ingester implements it.
+type Cluster interface {
+	// Share returns the part of a configured series limit that this ingester enforces. 0 means no limit.
+	Share(tenantID string, limit int) int
+	Owner(tenantID string) locallimits.Owner
 }
+
+// singleNode is the Cluster of an ingester that holds all series.
+type singleNode struct{}
+
+func (singleNode) Share(_ string, limit int) int  { return limit }
+func (singleNode) Owner(string) locallimits.Owner { return locallimits.Owner{} }
 
 // Memory is the ingester's memory for the series of all tenants.
 type Memory interface {
@@ -54,7 +58,8 @@ type Memory interface {
 // Bytes, Count and EndedBefore are safe for concurrent use. The lock of the appends must guard all other calls.
 type Limiter struct {
 	tenantID string
-	limits   Limits
+	limits   tenant.LimitsSource
+	cluster  Cluster
 	memory   Memory
 
 	// These are set by Start. Before that, the WAL replay creates series, which no limit may drop.
@@ -80,9 +85,12 @@ type Limiter struct {
 	rejections rejections
 }
 
-// New returns a Limiter for one open of a tenant's TSDB.
-func New(tenantID string, limits Limits, memory Memory) *Limiter {
-	return &Limiter{tenantID: tenantID, limits: limits, memory: memory}
+// New returns a Limiter for one open of a tenant's TSDB. cluster is nil on a single node.
+func New(tenantID string, limits tenant.LimitsSource, cluster Cluster, memory Memory) *Limiter {
+	if cluster == nil {
+		cluster = singleNode{}
+	}
+	return &Limiter{tenantID: tenantID, limits: limits, cluster: cluster, memory: memory}
 }
 
 // Start counts the series that the head has replayed. It must be called before the first append. Counting during
@@ -104,7 +112,9 @@ func (l *Limiter) Begin(now time.Time) {
 	l.ForgetDeleted()
 	l.active.SetTime(now)
 	l.now, l.share, l.ownerIsCurrent = now, 0, false
-	l.perTenant, l.perMetric = l.limits.MaxSeries(l.tenantID), l.limits.MaxSeriesPerMetric(l.tenantID)
+	limits := l.limits.For(l.tenantID)
+	l.perTenant = l.cluster.Share(l.tenantID, limits.MaxGlobalSeriesPerUser)
+	l.perMetric = l.cluster.Share(l.tenantID, limits.MaxSeriesPerMetric)
 }
 
 // Admit returns an *Error if a sample must be rejected. ref is 0 if the head lacks its series. A sample of an
@@ -199,12 +209,12 @@ func (l *Limiter) exceeds(c *cause, factor int) bool {
 		return false
 	}
 	configured := l.configured(c.kind)
-	if _, inCluster := l.limits.(clusterLimits); !inCluster || c.series/factor >= configured {
+	if c.series/factor >= configured { // This always holds on a single node.
 		return true
 	}
 
 	if !l.ownerIsCurrent {
-		if owner := l.currentOwner(); !owner.Same(l.owner) {
+		if owner := l.cluster.Owner(l.tenantID); !owner.Same(l.owner) {
 			l.owner = owner
 		}
 		l.ownerIsCurrent = true
@@ -212,20 +222,6 @@ func (l *Limiter) exceeds(c *cause, factor int) bool {
 	l.active.Place(l.owner)
 	c.series, c.limit = totals().Owned, l.owner.Share(configured)
 	return c.series/factor >= c.limit
-}
-
-// clusterLimits is implemented by the Limits of an ingester in a cluster.
-type clusterLimits interface {
-	Owner(tenantID string) locallimits.Owner
-}
-
-var _ clusterLimits = locallimits.Ingester{}
-
-func (l *Limiter) currentOwner() locallimits.Owner {
-	if cluster, ok := l.limits.(clusterLimits); ok {
-		return cluster.Owner(l.tenantID)
-	}
-	return locallimits.Owner{}
 }
 
 // memoryRoom returns the bytes that the tenant may gain before it exceeds its share by extraPercent.
@@ -239,7 +235,7 @@ func (l *Limiter) memoryRoom(extraPercent int64) int64 {
 // Count sets the owner of req, and counts the series. lock must be the lock of the TSDB's appends, and the caller
 // must not hold it.
 func (l *Limiter) Count(ctx context.Context, lock sync.Locker, req activeseries.Request) (activeseries.Counts, error) {
-	req.Owner = l.currentOwner()
+	req.Owner = l.cluster.Owner(l.tenantID)
 	return l.active.Count(ctx, lock, req)
 }
 

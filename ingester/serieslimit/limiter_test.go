@@ -2,6 +2,7 @@ package serieslimit
 
 import (
 	"errors"
+	"fmt"
 	"math"
 	"strconv"
 	"strings"
@@ -32,8 +33,8 @@ type testHead struct {
 	next int
 }
 
-func start(t testing.TB, limits Limits) *testHead {
-	l := New("t", limits, fixedShare(math.MaxInt64))
+func start(t testing.TB, limits tenant.LimitsSource) *testHead {
+	l := New("t", limits, nil, fixedShare(math.MaxInt64))
 	options := tsdb.DefaultHeadOptions()
 	options.ChunkDirRoot, options.SeriesCallback, options.StripeSize = t.TempDir(), l, 64
 	head, err := tsdb.NewHead(nil, nil, nil, nil, options, nil)
@@ -88,22 +89,27 @@ func TestRejectionListsLargestMetricsAndRefreshesThem(t *testing.T) {
 	require.ErrorContains(t, h.create("f", 1), `largest metrics: "e" (9), "b" (4), "c" (2);`)
 }
 
-// halved gives an ingester half of the limit per metric.
-type halved struct{ *tenant.Limits }
+// halved gives an ingester half of each limit.
+type halved struct{ singleNode }
 
-func (l halved) MaxSeriesPerMetric(id string) int { return l.Limits.MaxSeriesPerMetric(id) / 2 }
+func (halved) Share(_ string, limit int) int { return limit / 2 }
 
 func TestRejectionInClusterReportsShareAndConfiguredLimit(t *testing.T) {
-	h := start(t, halved{tenant.StaticLimits(tenant.Values{MaxSeriesPerMetric: 4})})
-	require.ErrorContains(t, h.create("a", 3), `metric "a" has 2 active series on one ingester, whose `+
-		"share of the limit is 2, and max_series_per_metric is 4")
+	z := newTestZone(t)
+	z.configure(tenant.Values{MaxSeriesPerMetric: 4000}, 0)
+	require.Positive(t, z.write(6000, 0))
+	h := z.heads[0]
+	share := h.owner.Share(4000)
+	require.InDelta(t, 1100, share, 150)
+	require.ErrorContains(t, h.rejections.last, fmt.Sprintf(`metric "m" has %d active series on one ingester, whose `+
+		"share of the limit is %[1]d, and max_series_per_metric is 4000", share))
 }
 
 func TestRejectionByWholeLimitDoesNotReportShare(t *testing.T) {
 	limits := tenant.StaticLimits(tenant.Values{MaxSeriesPerMetric: 4})
 	h := start(t, limits)
 	require.NoError(t, h.create("a", 4))
-	h.limits = halved{limits}
+	h.cluster = halved{}
 	require.ErrorContains(t, h.create("a", 1), "4 active series on one ingester, including any that have "+
 		"moved to other ingesters, and max_series_per_metric is 4")
 }

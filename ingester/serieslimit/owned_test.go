@@ -19,7 +19,7 @@ import (
 type testZone struct {
 	t      *testing.T
 	ring   *ring.Ring
-	limits []*locallimits.Ingester
+	limits tenant.Limits
 	heads  []*testHead
 }
 
@@ -29,8 +29,9 @@ func newTestZone(t *testing.T) *testZone {
 	z := &testZone{t: t}
 	z.setLeaving("")
 	for i := range 4 {
-		limits := new(locallimits.ForIngester(nil, z, strconv.Itoa(i)))
-		z.limits, z.heads = append(z.limits, limits), append(z.heads, start(t, limits))
+		h := start(t, &z.limits)
+		h.cluster = locallimits.ForIngester(&z.limits, z, strconv.Itoa(i))
+		z.heads = append(z.heads, h)
 	}
 	return z
 }
@@ -51,9 +52,7 @@ func (z *testZone) setLeaving(id string) {
 
 func (z *testZone) configure(v tenant.Values, shardSize int) {
 	v.IngestionTenantShardSize = shardSize
-	for _, l := range z.limits {
-		l.Limits = tenant.StaticLimits(v)
-	}
+	z.limits.Values = v
 }
 
 // write routes n series like a distributor with the given shard size. It returns the rejected number.

@@ -62,11 +62,11 @@ type rejections struct {
 }
 
 func (l *Limiter) configured(kind causeKind) int {
-	perTenant, perMetric := l.limits.ConfiguredSeriesLimits(l.tenantID)
+	limits := l.limits.For(l.tenantID)
 	if kind == tooManyOfMetric {
-		return perMetric
+		return limits.MaxSeriesPerMetric
 	}
-	return perTenant
+	return limits.MaxGlobalSeriesPerUser
 }
 
 func (l *Limiter) rejectSize() *Error {

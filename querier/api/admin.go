@@ -57,7 +57,7 @@ func (a *API) deleteSeries(r *http.Request, tenantID string) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	if limit := a.limits.MaxDeletions(tenantID); limit > 0 && len(m.Deletions) >= limit {
+	if limit := a.limits.For(tenantID).MaxDeletions; limit > 0 && len(m.Deletions) >= limit {
 		return nil, errkind.New(errkind.Unprocessable,
 			"too many deletion requests: tenant %s has %d deletion requests that are pending or newer than %s, and "+
 				"the limit is %d (max_deletions); %s",

@@ -97,20 +97,6 @@ type Deleter interface {
 	MarkDeletionsUrgent(ctx context.Context, tenant string, ids ...uint64) error
 }
 
-// Limits provides per-tenant limits. Zero means no limit. Limits may change at run time.
-type Limits interface {
-	// CheckTenantsPerQuery returns an error if a query must not read that many tenants.
-	CheckTenantsPerQuery(scope tenant.Scope) error
-	// RetentionPeriod is the maximum age of the samples that queries return.
-	RetentionPeriod(tenantID string) time.Duration
-	// MaxDeletions limits the series deletions that a manifest holds at a time.
-	MaxDeletions(tenantID string) int
-	// BlockedQueries lists the queries that the tenant may not run.
-	BlockedQueries(tenantID string) []tenant.BlockedQuery
-	// SeriesRules returns the rules that relabel or drop series on ingestion.
-	SeriesRules(tenantID string) tenant.SeriesRules
-}
-
 // Options describe the process that serves the API. All fields are optional.
 type Options struct {
 	// AnnounceDeletions makes the ingesters read the tenant's series deletions. It may be nil.
@@ -148,7 +134,7 @@ type API struct {
 	parser  parser.Parser
 	extras  Extras
 	deleter Deleter
-	limits  Limits
+	limits  tenant.LimitsSource
 	now     func() time.Time
 	log     *slog.Logger
 	metrics *metrics
@@ -161,7 +147,7 @@ type API struct {
 // supports in e.Features().
 func New(
 	cfg engine.Config, opts Options, e *engine.Engine, store *tiered.Storage, extras Extras, deleter Deleter,
-	limits Limits, now func() time.Time, log *slog.Logger, reg prometheus.Registerer,
+	limits tenant.LimitsSource, now func() time.Time, log *slog.Logger, reg prometheus.Registerer,
 ) *API {
 	opts.CORSOrigin = cmp.Or(opts.CORSOrigin, noOrigin)
 	opts.RemoteReadSampleLimit = cmp.Or(opts.RemoteReadSampleLimit, 50_000_000)

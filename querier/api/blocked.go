@@ -29,7 +29,7 @@ func (a *API) checkBlockedRequest(r *http.Request, route string) error {
 // checkBlocked parses the expressions. The caller must therefore hold a concurrency slot, and must
 // have limited their size with engine.CheckExpressions.
 func (a *API) checkBlocked(tenants []string, expressions ...string) error {
-	hasBlocks := func(id string) bool { return len(a.limits.BlockedQueries(id)) > 0 }
+	hasBlocks := func(id string) bool { return len(a.limits.For(id).BlockedQueries) > 0 }
 	if !slices.ContainsFunc(tenants, hasBlocks) {
 		return nil
 	}
@@ -50,7 +50,7 @@ func (a *API) checkBlocked(tenants []string, expressions ...string) error {
 
 // checkBlockedFor returns an error if the tenant's blocked_queries match either form of an expression.
 func (a *API) checkBlockedFor(tenantID, text, canonical string) error {
-	for _, b := range a.limits.BlockedQueries(tenantID) {
+	for _, b := range a.limits.For(tenantID).BlockedQueries {
 		if !b.Matches(text, canonical) {
 			continue
 		}

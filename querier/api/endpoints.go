@@ -335,7 +335,7 @@ func (a *API) tsdbStatus(r *http.Request, tenantID string) (any, error) {
 const unlimitedRetention = 100 * 365 * 24 * time.Hour
 
 func (a *API) retention(tenantID string) string {
-	return duration.Text(cmp.Or(a.limits.RetentionPeriod(tenantID), unlimitedRetention))
+	return duration.Text(cmp.Or(a.limits.For(tenantID).RetentionPeriod, unlimitedRetention))
 }
 
 // flags handles status/flags. It reports only the retention period, which is the only Prometheus

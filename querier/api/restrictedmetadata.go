@@ -46,8 +46,9 @@ func (a *API) restrictMetadata(
 	if err != nil {
 		return nil, err
 	}
-	rules := a.limits.SeriesRules(tenantID)
-	mayLackSeries := rules.Drop != nil || len(rules.Relabeling)+len(stored.Deletions)+len(a.query(ctx).Gaps()) > 0
+	limits := a.limits.For(tenantID)
+	changesSeries := limits.DropSeries != nil || len(limits.MetricRelabelConfigs) > 0
+	mayLackSeries := changesSeries || len(stored.Deletions)+len(a.query(ctx).Gaps()) > 0
 
 	versions := make(map[string]int, len(all))
 	for _, m := range all {

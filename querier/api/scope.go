@@ -32,7 +32,7 @@ func (a *API) checkScope(r *http.Request, support tenant.Support) error {
 	if err := support.Check(scope); err != nil {
 		return err
 	}
-	return a.limits.CheckTenantsPerQuery(scope)
+	return tenant.CheckTenantsPerQuery(a.limits, scope)
 }
 
 // queueOf returns the name of the queue in which a request waits for a concurrency slot. The queries of

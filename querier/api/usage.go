@@ -87,7 +87,7 @@ func (a *API) metricUsage(w http.ResponseWriter, r *http.Request) error {
 	for _, l := range found.Labels {
 		req.Metrics, truncated = l.Values, l.Approximate || l.ValueCount > uint64(len(l.Values))
 	}
-	req.Dropped = a.limits.SeriesRules(tenantID).Drop
+	req.Dropped = a.limits.For(tenantID).DropSeries
 	report, err := a.engine.Resources().Usage.Report(ctx, tenantID, req)
 	if err != nil {
 		return engine.MarkStopped(ctx, err)

@@ -63,10 +63,10 @@ func (p *slotPool) acquire(ctx context.Context, tenantID string, slow bool) (rel
 // reservedSlots returns how many of n slots a busy tenant must leave to other tenants.
 func reservedSlots(n int) int64 { return int64(min(max(1, n/8), n-1)) }
 
-func newSlotPool(name string, n int, limits Limits, m *metrics, running prometheus.Gauge) *slotPool {
+func newSlotPool(name string, n int, limits tenant.LimitsSource, m *metrics, running prometheus.Gauge) *slotPool {
 	return &slotPool{name: name, rejected: m.queueFull, Semaphore: admission.New(admission.Config{
 		Capacity: int64(n), Reserve: reservedSlots(n), LeastHeldFirst: true,
-		MaxWaiting: func(tenantID string) int { return limits.MaxQueuedQueries(tenantID) },
+		MaxWaiting: func(tenantID string) int { return limits.For(tenantID).MaxQueuedQueries },
 		Held:       running, Waiting: m.waiting, WaitSeconds: m.waitSeconds,
 	})}
 }

@@ -19,7 +19,6 @@ import (
 	"github.com/duramendb/duramen/querier/eval/array"
 	"github.com/duramendb/duramen/querier/split"
 	"github.com/duramendb/duramen/querier/storage/tiered"
-	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/querytest"
 )
 
@@ -126,7 +125,7 @@ func newFaultyEngine(t *testing.T, fault func(context.Context, *ingesterapi.Cove
 	f.write(60, now, valueOne)
 	manifests := querytest.FixedManifest{Manifest: &manifest.Manifest{Tenant: tenantID, Version: 1}}
 	return newEngineWith(testSetup{f.cfg, f.res}, faultyRecent{f.recent, fault}, querytest.BrokenStore{}, manifests,
-		f.limits.(*tenant.Limits))
+		f.limits)
 }
 
 func TestLeavesAndPiecesShareTheAttemptsOfTheQuery(t *testing.T) {

@@ -54,7 +54,7 @@ func openOverlappingDeltas(t *testing.T, series int) *tsdb.DB {
 func TestCounterFunctionsSumDeltas(t *testing.T) {
 	e := newEngine(t, &querytest.TSDBRecent{DB: openOverlappingDeltas(t, 1)}, querytest.BrokenStore{},
 		querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}})
-	e.limits = startTimestampsFor{noLimits, "starts"}
+	e.limits = startTimestampsFor("starts")
 
 	for expr, want := range map[string]float64{
 		"rate(d_total[5m])":        2,

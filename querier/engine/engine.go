@@ -38,24 +38,6 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Limits provides per-tenant limits. Zero means no limit. Limits may change at run time.
-type Limits interface {
-	// MaxFetchedSeriesPerQuery limits the series that all selectors of a query select together.
-	MaxFetchedSeriesPerQuery(tenantID string) int
-	// MaxFetchedChunkBytesPerQuery limits the chunks that all pieces of a split query read from blocks.
-	MaxFetchedChunkBytesPerQuery(tenantID string) int64
-	// MaxQueryLength is the longest time range that one selector may read.
-	MaxQueryLength(tenantID string) time.Duration
-	// MaxQueuedQueries limits the waiting queries and, separately, the waiting remote reads.
-	MaxQueuedQueries(tenantID string) int
-	// RuleScope returns the series that a rule with the given source tenants reads.
-	RuleScope(owner string, sources []string) tenant.Scope
-	// DropSeries selects the series that are dropped on ingestion. It is nil if there are none.
-	DropSeries(tenantID string) *tenant.DropList
-	// StartTimestamps reports whether PromQL functions such as rate use the start timestamps of samples.
-	StartTimestamps(tenantID string) bool
-}
-
 // Resources are the budgets and the optional dependencies that the process gives an Engine.
 type Resources struct {
 	// MemoryBytes is MemoryFraction converted to bytes. 0 means no limit.
@@ -84,7 +66,7 @@ type Engine struct {
 	cfg      Config
 	res      Resources
 	storage  *tiered.Storage
-	limits   Limits
+	limits   tenant.LimitsSource
 	log      *slog.Logger
 	metrics  *metrics
 	parser   parser.Parser
@@ -105,7 +87,7 @@ type Engine struct {
 
 // New returns an Engine that reads from store. It starts no goroutine.
 func New(
-	cfg Config, res Resources, store *tiered.Storage, limits Limits, now func() time.Time,
+	cfg Config, res Resources, store *tiered.Storage, limits tenant.LimitsSource, now func() time.Time,
 	log *slog.Logger, reg prometheus.Registerer,
 ) *Engine {
 	res.SubqueryStep = cmp.Or(res.SubqueryStep, time.Minute)
@@ -169,7 +151,7 @@ func (e *Engine) newPromQLEngine(bytes int64, startTimestamps bool) *promql.Engi
 // if at least one of the queried tenants has the limit enabled.
 func (e *Engine) UsesStartTimestamps(ctx context.Context) bool {
 	scope, _ := tenant.ScopeFromContext(ctx) // Planning reports a missing tenant.
-	return slices.ContainsFunc(scope.Tenants, e.limits.StartTimestamps)
+	return slices.ContainsFunc(scope.Tenants, func(id string) bool { return e.limits.For(id).StartTimestamps })
 }
 
 // Run aborts the largest query whenever the process nears its memory limit, until ctx is done.

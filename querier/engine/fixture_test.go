@@ -52,7 +52,7 @@ func testConfig() testSetup {
 
 // newEngineWith returns an engine over a new Storage.
 func newEngineWith(
-	cfg testSetup, recent tiered.Recent, store tiered.Store, manifests tiered.Manifests, limits *tenant.Limits,
+	cfg testSetup, recent tiered.Recent, store tiered.Store, manifests tiered.Manifests, limits tenant.LimitsSource,
 ) *Engine {
 	s := tiered.New(tiered.Options{LookbackDelta: cfg.LookbackDelta}, recent, store, manifests, limits,
 		clock, nopLog, nil)

@@ -75,7 +75,7 @@ func (e *Engine) maxSamples(l *lane) int { return sampleLimit(l.memoryClasses.la
 // withinLimits reports whether the resource usage u is within the series, memory, sample and regex
 // limits that apply to one API query of the tenant.
 func (q *Query) withinLimits(tenantID string, u resultcache.Usage) bool {
-	series, bytes := q.engine.limits.MaxFetchedSeriesPerQuery(tenantID), q.lane().memoryClasses.large
+	series, bytes := q.engine.limits.For(tenantID).MaxFetchedSeriesPerQuery, q.lane().memoryClasses.large
 	seriesOK := series <= 0 || u.Series <= series
 	bytesOK := bytes == 0 || u.Bytes <= bytes
 	return seriesOK && bytesOK && u.Samples <= q.engine.maxSamples(q.lane()) && u.Matched <= maxMatchSteps

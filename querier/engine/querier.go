@@ -85,7 +85,7 @@ func (q *Querier) bindScope(ctx context.Context) {
 // maxChunkBytes returns the smallest limit of the querier's tenants on chunks from blocks.
 func (q *Querier) maxChunkBytes() int64 {
 	limit, _ := q.scope.SmallestLimit(func(id string) int {
-		return int(q.query.engine.limits.MaxFetchedChunkBytesPerQuery(id))
+		return int(q.query.engine.limits.For(id).MaxFetchedChunkBytesPerQuery)
 	})
 	return int64(limit)
 }
@@ -116,7 +116,9 @@ func (q *Querier) plan(ctx context.Context) error {
 func (q *Querier) applyLimits(ctx context.Context) {
 	query := q.query
 	if q.bindScope(ctx); q.use.tenantID == "" {
-		maxSeries, id := q.scope.SmallestLimit(query.engine.limits.MaxFetchedSeriesPerQuery)
+		maxSeries, id := q.scope.SmallestLimit(func(id string) int {
+			return query.engine.limits.For(id).MaxFetchedSeriesPerQuery
+		})
 		q.use = memoryUse{tenantID: id, maxSeries: maxSeries, cost: readcost.Of(ctx)}
 		if query.turn != nil {
 			q.use.pace = func() { query.turn.Pace(ctx) }

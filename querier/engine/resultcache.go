@@ -130,7 +130,7 @@ func (r *cachedQuery) Exec(ctx context.Context) *promql.Result {
 // evaluation.
 func (r *cachedQuery) refresh(ctx context.Context, s *cacheInputs, old *resultcache.Result) *promql.Result {
 	mint, maxt := r.steps.Start-r.back, r.steps.End+r.ahead
-	if limit := r.state.engine.limits.MaxQueryLength(r.key.Tenant); limit > 0 &&
+	if limit := r.state.engine.limits.For(r.key.Tenant).MaxQueryLength; limit > 0 &&
 		maxt-mint > (limit+r.state.engine.cfg.LookbackDelta).Milliseconds() {
 		return nil // The whole query must be rejected, even if its parts are within the limit.
 	}

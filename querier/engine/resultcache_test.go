@@ -77,7 +77,7 @@ func copyMatrix(r *promql.Result) promql.Matrix {
 		})
 }
 
-func newCachingEngine(t *testing.T, recent tiered.Recent, limits *tenant.Limits) *Engine {
+func newCachingEngine(t *testing.T, recent tiered.Recent, limits tenant.LimitsSource) *Engine {
 	cfg := testConfig()
 	cfg.ResultCacheBytes = 8 << 20
 	return newEngineWith(cfg, recent, &querytest.Store{TB: t}, &querytest.Manifests{}, limits)

@@ -50,7 +50,7 @@ func newRuleSlotPool(n int, m *metrics) *slotPool {
 func (e *Engine) QueryRule(
 	ctx context.Context, tenantID string, sources []string, expr string, at time.Time,
 ) (_ promql.Vector, gaps []string, _ error) {
-	scope := e.limits.RuleScope(tenantID, sources)
+	scope := tenant.RuleScope(e.limits, tenantID, sources)
 	// The timeout includes the wait for a slot.
 	ctx, cancel := context.WithTimeout(tenant.WithScope(ctx, scope), e.cfg.Timeout)
 	defer cancel()

@@ -22,12 +22,11 @@ import (
 )
 
 // startTimestampsFor enables start timestamps for one tenant.
-type startTimestampsFor struct {
-	Limits
-	tenantID string
-}
+type startTimestampsFor string
 
-func (l startTimestampsFor) StartTimestamps(id string) bool { return id == l.tenantID }
+func (l startTimestampsFor) For(id string) *tenant.Limits {
+	return &tenant.Limits{Values: tenant.Values{StartTimestamps: id == string(l)}}
+}
 
 // openDeltas returns a TSDB with the hour before now. Its series increase by 1 per second. The metrics
 // "m_total" and "h" have deltas, and the counter "plain_total" has no start timestamps.
@@ -61,7 +60,7 @@ func openDeltas(t *testing.T, series int) *tsdb.DB {
 func TestStoredStartTimestampsAreUsedWithAndWithoutLimit(t *testing.T) {
 	e := newEngine(t, &querytest.TSDBRecent{DB: openDeltas(t, 1)}, querytest.BrokenStore{},
 		querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}})
-	e.limits = startTimestampsFor{noLimits, "deltas"}
+	e.limits = startTimestampsFor("deltas")
 
 	for expr, want := range map[string]float64{
 		"max(rate(m_total[5m]))":                          1,
@@ -126,7 +125,7 @@ func TestStartTimestampsBypassResultCache(t *testing.T) {
 	recent.store(0, now.Add(-time.Hour))
 	e := newCachingEngine(t, recent, noLimits)
 	usesCache := func(enabledFor string) bool {
-		e.limits = startTimestampsFor{noLimits, enabledFor}
+		e.limits = startTimestampsFor(enabledFor)
 		before := testutil.ToFloat64(e.metrics.steps.WithLabelValues(stepCached))
 		result := queryRange(t, e, "count(m)", now.Add(-2*time.Hour), now)
 		require.NoError(t, result.Err)

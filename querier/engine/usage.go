@@ -62,7 +62,7 @@ func (q *Query) observeSelector(ctx context.Context, matchers []*labels.Matcher,
 		if warnings == nil {
 			return
 		}
-		drops := q.engine.limits.DropSeries(tenantID)
+		drops := q.engine.limits.For(tenantID).DropSeries
 		if name := drops.AffectedMetric(compared); name != "" {
 			warning := droppedError{tenantID, name, drops.DropsSelection(name, compared)}
 			if _, exists := (*warnings)[warning.Error()]; !exists || warning.all {

@@ -39,43 +39,26 @@ func ringOf(zones, each int) *ring.Ring {
 	return ringtest.New(ring.Config{}, table.Entries(), now)
 }
 
-func TestLimitsAreDividedAmongInstances(t *testing.T) {
-	v := tenant.DefaultValues()
-	v.MaxGlobalSeriesPerUser, v.IngestionRate = 1000, 600
-	v.MaxSeriesPerMetric = 100
-	v.IngestionTenantShardSize = 0
-	limits := tenant.StaticLimits(v)
-	views := &fixedRings{ringOf(3, 1)}
-	series, rate := Ingester{limits, views, "i-0-0"}, Distributor{limits, views, ring.RoleDistributor}
-	require.Equal(t, 1000, series.MaxSeries("a"), "each zone holds each series once")
-	require.EqualValues(t, 200, rate.IngestionRate("a"))
-	before := series.Epoch("a")
+func TestSeriesLimitsAreDividedAmongIngesters(t *testing.T) {
+	limits, views := &tenant.Limits{}, &fixedRings{ringOf(3, 1)}
+	series := ForIngester(limits, views, "i-0-0")
+	require.Equal(t, 1000, series.Share("a", 1000), "each zone holds each series once")
 
 	views.r = ringOf(3, 4)
-	require.Equal(t, 275, series.MaxSeries("a"))
-	require.Equal(t, 28, series.MaxSeriesPerMetric("a"))
-	require.EqualValues(t, 50, rate.IngestionRate("a"))
-	require.NotEqual(t, before, series.Epoch("a"), "the local limit has changed")
-	require.Equal(t, limits.Epoch("a"), rate.Epoch("a"), "labels need no revalidation")
+	require.Equal(t, 275, series.Share("a", 1000))
+	require.Equal(t, 28, series.Share("a", 100))
+	require.Zero(t, series.Share("a", 0))
 
 	views.r = ringOf(5, 1)
-	require.Equal(t, 660, series.MaxSeries("a"), "each of 5 zones holds 3/5 of the series")
-	views.r = ringOf(3, 1)
-	require.Equal(t, before, series.Epoch("a"))
+	require.Equal(t, 660, series.Share("a", 1000), "each of 5 zones holds 3/5 of the series")
 
-	v.IngestionTenantShardSize = 6
-	series.Limits = tenant.StaticLimits(v)
+	limits.IngestionTenantShardSize = 6
 	views.r = ringOf(3, 4)
 	inShard := 0
 	for i := range 4 {
-		series.self = fmt.Sprintf("i-0-%d", i)
-		if series.MaxSeries("a") == 550 {
+		if ForIngester(limits, views, fmt.Sprintf("i-0-%d", i)).Share("a", 1000) == 550 {
 			inShard++
 		}
 	}
 	require.Equal(t, 2, inShard, "the shard has two ingesters per zone")
-
-	none := tenant.StaticLimits(tenant.DefaultValues())
-	require.Zero(t, Ingester{none, views, "i-0-0"}.MaxSeries("a"))
-	require.Zero(t, Distributor{none, views, ring.RoleDistributor}.IngestionRate("a"))
 }

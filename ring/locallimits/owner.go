@@ -29,7 +29,7 @@ type Owner struct {
 
 // Owner returns the current Owner of this ingester for a tenant.
 func (l Ingester) Owner(tenantID string) Owner {
-	size := ForShards(l.Limits, l.rings).IngestionTenantShardSize(tenantID)
+	size := l.ShardSize(tenantID)
 	p := l.rings.Ring().Placement(tenantID, size)
 	if p.Share(l.self) >= 1 {
 		return Owner{}

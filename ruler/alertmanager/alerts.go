@@ -34,7 +34,7 @@ const (
 // no other copy, because senders repeat their alerts. If it rejects any alert, it returns an errkind.Invalid error.
 // fromRuler is true if the alerts come from the tenant's rules.
 func (t *Tenant) PutAlerts(alerts []model.Alert, fromRuler bool) error {
-	now, limit := t.m.now(), t.m.limits.AlertmanagerMaxAlerts(t.id)
+	now, limit := t.m.now(), t.m.limits.For(t.id).AlertmanagerMaxAlerts
 	t.mu.Lock()
 	defer t.mu.Unlock()
 

@@ -43,7 +43,7 @@ func (t *Tenant) maintain(ctx context.Context) {
 		return
 	}
 	placement, now := t.m.peers.Placement(t.id), t.m.now()
-	clockErr, maxAlerts := t.m.opts.ClockCheck(now), t.m.limits.AlertmanagerMaxAlerts(t.id)
+	clockErr, maxAlerts := t.m.opts.ClockCheck(now), t.m.limits.For(t.id).AlertmanagerMaxAlerts
 
 	t.mu.Lock()
 	t.replicator.notePlacement(placement)

@@ -32,6 +32,7 @@ import (
 	"github.com/duramendb/duramen/ruler/alertmanager/amconfig"
 	"github.com/duramendb/duramen/ruler/alertmanager/delivery"
 	"github.com/duramendb/duramen/ruler/alertmanager/state"
+	"github.com/duramendb/duramen/tenant"
 )
 
 const (
@@ -47,12 +48,6 @@ const (
 )
 
 var errStopping = errkind.New(errkind.Unavailable, "the ruler is stopping")
-
-// Limits provides the per-tenant limits. 0 means no limit.
-type Limits interface {
-	AlertmanagerMaxAlerts(tenantID string) int
-	AlertmanagerMaxSilences(tenantID string) int
-}
 
 // Options holds the environment of a Manager. All functions are required.
 type Options struct {
@@ -84,7 +79,7 @@ type Manager struct {
 	bucket    device
 	deletions *tenantdeletion.MarkCache
 	peers     Peers
-	limits    Limits
+	limits    tenant.LimitsSource
 	log       *slog.Logger
 	metrics   *metrics
 
@@ -103,7 +98,7 @@ type Manager struct {
 
 // New reads the operator's configuration, and returns a Manager. It starts no goroutines.
 func New(
-	cfg Config, opts Options, bkt bucket.Bucket, peers Peers, limits Limits, log *slog.Logger,
+	cfg Config, opts Options, bkt bucket.Bucket, peers Peers, limits tenant.LimitsSource, log *slog.Logger,
 	reg prometheus.Registerer,
 ) (_ *Manager, err error) {
 	m := &Manager{

@@ -39,7 +39,7 @@ func (t *Tenant) Silences() (map[string]*state.Silence, error) {
 // alerts were muted in the past expires the silence and creates another one. PutSilence returns the
 // resulting ID. See SetDefinition for the warning.
 func (t *Tenant) PutSilence(ctx context.Context, id string, s state.Silence) (_, warning string, err error) {
-	limit := t.m.limits.AlertmanagerMaxSilences(t.id)
+	limit := t.m.limits.For(t.id).AlertmanagerMaxSilences
 	validate := func() error { return errkind.Wrap(errkind.Invalid, measureMatchers(&s)) }
 	warning, err = t.commit(ctx, validate, func(now time.Time) (state.State, error) {
 		change := state.State{Silences: map[string]*state.Silence{}}

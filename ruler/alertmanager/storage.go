@@ -183,7 +183,7 @@ func (st *storage) readBucket(ctx context.Context) (c bucketCopy, err error) {
 
 	stored, now := c.store.Snapshot(), st.m.now()
 	stored.Complete = stored.Complete || !c.listing.Skipped()
-	clockErr, maxAlerts := st.m.opts.ClockCheck(now), st.m.limits.AlertmanagerMaxAlerts(st.id)
+	clockErr, maxAlerts := st.m.opts.ClockCheck(now), st.m.limits.For(st.id).AlertmanagerMaxAlerts
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	st.merge(stored)

@@ -27,6 +27,7 @@ import (
 	"github.com/duramendb/duramen/ruler/alertmanager/amconfig"
 	"github.com/duramendb/duramen/ruler/alertmanager/delivery"
 	"github.com/duramendb/duramen/ruler/alertmanager/state"
+	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/faketime"
 	"github.com/duramendb/duramen/test/faultbucket"
 	"github.com/duramendb/duramen/test/testseed"
@@ -150,8 +151,11 @@ func (w *world) each(f func(i int)) {
 	}
 }
 
-func (w *world) AlertmanagerMaxAlerts(string) int   { return get(w, &w.maxAlerts) }
-func (w *world) AlertmanagerMaxSilences(string) int { return get(w, &w.maxSilences) }
+func (w *world) For(string) *tenant.Limits {
+	return &tenant.Limits{Values: tenant.Values{
+		AlertmanagerMaxAlerts: get(w, &w.maxAlerts), AlertmanagerMaxSilences: get(w, &w.maxSilences),
+	}}
+}
 
 func (w *world) start(i int) {
 	n := &node{w: w, index: i}

@@ -69,20 +69,10 @@ type QueryFunc func(
 	use func(promql.Matrix) error,
 ) (warnings []string, err error)
 
-// Limits provides the per-tenant settings that affect a backtest. A limit of zero means no limit.
-type Limits interface {
-	RuleQueryOffset(tenantID string) time.Duration
-	MaxAlertsPerRule(tenantID string) int
-	ExternalLabels(tenantID string) labels.Labels
-	MaxQueryLength(tenantID string) time.Duration
-	RetentionPeriod(tenantID string) time.Duration
-	RetentionRules(tenantID string) *tenant.RetentionRules
-}
-
 // Options holds the dependencies of a Handler. Only Accounts and CountNotifications may be nil.
 type Options struct {
 	Query  QueryFunc
-	Limits Limits
+	Limits tenant.LimitsSource
 	// Parser must bound the cost of parsing.
 	Parser   parser.Parser
 	Accounts *memaccount.Accounts

@@ -66,7 +66,7 @@ func newReplay(opts *Options, tenantID string, rule rulefmt.Rule, times schedule
 	}
 	r := &replay{
 		schedule: times, opts: opts, tenant: tenantID, expr: rule.Expr, memory: memory,
-		maxAlerts:      opts.Limits.MaxAlertsPerRule(tenantID),
+		maxAlerts:      opts.Limits.For(tenantID).MaxAlertsPerRule,
 		maxWindowBytes: opts.Accounts.Capacity(tenantID, memaccount.QueryBuffers) / 4,
 		alerts: alertSet{
 			hold: time.Duration(rule.For), keepFiring: time.Duration(rule.KeepFiringFor), memory: memory,
@@ -80,7 +80,7 @@ func newReplay(opts *Options, tenantID string, rule rulefmt.Rule, times schedule
 
 	rule.Annotations = nil // They do not affect the result.
 	r.guard, _ = templates.New(rulefmt.RuleGroup{Rules: []rulefmt.Rule{rule}}, templates.Options{
-		ExternalURL: externalURL, ExternalLabels: opts.Limits.ExternalLabels(tenantID),
+		ExternalURL: externalURL, ExternalLabels: opts.Limits.For(tenantID).ExternalLabels,
 		QueryOffset: func() time.Duration { return times.offset }, MaxAlerts: func() int { return r.maxAlerts },
 	})
 	return r, nil

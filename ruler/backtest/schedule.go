@@ -56,7 +56,7 @@ func (h *Handler) parseSchedule(r *http.Request, tenantID string) (_ schedule, w
 	}
 	limits, now := h.opts.Limits, h.opts.Now()
 	interval, intervalErr := durationParam(r.Form, "interval", h.opts.Interval, time.Second)
-	offset, offsetErr := durationParam(r.Form, "query_offset", limits.RuleQueryOffset(tenantID), 0)
+	offset, offsetErr := durationParam(r.Form, "query_offset", limits.For(tenantID).RuleQueryOffset, 0)
 	end, endErr := timeParam(r.Form, "end", now)
 	if end.After(now) {
 		end = now
@@ -70,15 +70,15 @@ func (h *Handler) parseSchedule(r *http.Request, tenantID string) (_ schedule, w
 	}
 
 	s := schedule{start: start, interval: interval, offset: offset, steps: int(end.Sub(start)/interval) + 1}
-	if d := limits.MaxQueryLength(tenantID); d > 0 && s.skipTo(s.queryTime(s.steps-1).Add(-d)) {
+	if d := limits.For(tenantID).MaxQueryLength; d > 0 && s.skipTo(s.queryTime(s.steps-1).Add(-d)) {
 		warnings = append(warnings,
 			fmt.Sprintf("the time range was shortened to %s (max_query_length)", model.Duration(d)))
 	}
-	if d := limits.RetentionPeriod(tenantID); d > 0 && s.skipTo(now.Add(retentionMargin-d)) {
+	if d := limits.For(tenantID).RetentionPeriod; d > 0 && s.skipTo(now.Add(retentionMargin-d)) {
 		warnings = append(warnings,
 			fmt.Sprintf("the time range was shortened to the retention period of %s", model.Duration(d)))
 	}
-	if limits.RetentionRules(tenantID).StageAt(s.queryTime(0).UnixMilli(), now.UnixMilli()) != nil {
+	if limits.For(tenantID).RetentionRules.StageAt(s.queryTime(0).UnixMilli(), now.UnixMilli()) != nil {
 		warnings = append(warnings, "retention by selector has expired some series in a part of the time range")
 	}
 

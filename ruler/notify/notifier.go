@@ -25,7 +25,6 @@ import (
 
 	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/internal/service"
-	"github.com/duramendb/duramen/internal/settings/secret"
 	"github.com/duramendb/duramen/ruler/rulememory"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -40,18 +39,6 @@ const stopTimeout = 5 * time.Second
 // has a copy of the URL, and browsers and proxies reject much longer URLs.
 const maxLinkedExpr = 16 << 10
 
-// Limits provides the per-tenant settings for sending alerts.
-type Limits interface {
-	// AlertmanagerURLs returns the tenant's own Alertmanagers. It is empty if the tenant uses the
-	// default Alertmanagers.
-	AlertmanagerURLs(tenantID string) secret.URLs
-	// ExternalLabels returns the labels that are added to alerts that lack them.
-	ExternalLabels(tenantID string) labels.Labels
-	// AlertRelabelConfigs returns the relabeling rules that are applied to alerts after the
-	// external labels are added.
-	AlertRelabelConfigs(tenantID string) []*relabel.Config
-}
-
 // Notifier queues alerts and sends them to Alertmanagers in the background. It is safe for
 // concurrent use.
 type Notifier struct {
@@ -60,7 +47,7 @@ type Notifier struct {
 	builtIn    []*url.URL // key of the built-in Alertmanager in targets; see UseBuiltIn
 	defaultURL func() string
 	wantsCopy  func(tenantID, alertName string) bool // may be nil; see CopyToTenants
-	limits     Limits
+	limits     tenant.LimitsSource
 	accounts   *memaccount.Accounts
 	log        *slog.Logger
 	metrics    *metrics
@@ -98,7 +85,7 @@ type queueKey struct {
 // If cfg.ExternalURL is empty, the Notifier gets its external URL from defaultURL. That function is
 // called only after the HTTP server has started listening.
 func New(
-	cfg Config, defaultURL func() string, limits Limits, accounts *memaccount.Accounts, log *slog.Logger,
+	cfg Config, defaultURL func() string, limits tenant.LimitsSource, accounts *memaccount.Accounts, log *slog.Logger,
 	reg prometheus.Registerer,
 ) (*Notifier, error) {
 	if err := cfg.Validate(); err != nil {
@@ -195,7 +182,7 @@ func (n *Notifier) isDefault(u *url.URL) bool { return containsURL(n.defaults, u
 
 // alertmanagerURLs returns the tenant's own Alertmanager URLs, or the default URLs if it has none.
 func (n *Notifier) alertmanagerURLs(tenantID string) []*url.URL {
-	urls, err := cmp.Or(n.limits.AlertmanagerURLs(tenantID), n.cfg.URLs).Parse()
+	urls, err := cmp.Or(n.limits.For(tenantID).AlertmanagerURLs, n.cfg.URLs).Parse()
 	if err != nil { // The URLs were validated when the configuration was loaded.
 		n.log.Error("invalid alertmanager URLs", "tenant", tenantID, "err", err)
 	}
@@ -253,12 +240,12 @@ func (n *Notifier) send(tenantID string, urls []*url.URL, generatorURL string, a
 // The tenant label is set last, so that relabeling cannot change it.
 func (n *Notifier) OutgoingLabels(tenantID string, lset labels.Labels) (_ labels.Labels, keep bool) {
 	b := labels.NewBuilder(lset)
-	n.limits.ExternalLabels(tenantID).Range(func(l labels.Label) {
+	n.limits.For(tenantID).ExternalLabels.Range(func(l labels.Label) {
 		if b.Get(l.Name) == "" {
 			b.Set(l.Name, l.Value)
 		}
 	})
-	keep = relabel.ProcessBuilder(b, n.limits.AlertRelabelConfigs(tenantID)...)
+	keep = relabel.ProcessBuilder(b, n.limits.For(tenantID).AlertRelabelConfigs...)
 	return n.WithTenantLabel(tenantID, b.Labels()), keep
 }
 

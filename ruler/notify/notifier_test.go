@@ -20,7 +20,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/prometheus/prometheus/model/labels"
-	"github.com/prometheus/prometheus/model/relabel"
 	"github.com/prometheus/prometheus/rules"
 	"github.com/stretchr/testify/require"
 
@@ -62,9 +61,9 @@ type received struct {
 
 type tenantURLs map[string]secret.URLs
 
-func (l tenantURLs) AlertmanagerURLs(id string) secret.URLs     { return l[id] }
-func (tenantURLs) ExternalLabels(string) labels.Labels          { return labels.EmptyLabels() }
-func (tenantURLs) AlertRelabelConfigs(string) []*relabel.Config { return nil }
+func (l tenantURLs) For(id string) *tenant.Limits {
+	return &tenant.Limits{Values: tenant.Values{AlertmanagerURLs: l[id]}}
+}
 
 // withTestEnv runs test with a started Notifier in fake time, and stops the Notifier afterwards.
 func withTestEnv(t *testing.T, urls string, test func(t *testing.T, w *testEnv)) {

@@ -183,7 +183,7 @@ func (s *Store) serveStore(w http.ResponseWriter, r *http.Request, tenantID, nam
 	if err := s.chargeRequest(&charge, tenantID, group.Bytes()); err != nil {
 		return err
 	}
-	if err := s.limits.CheckRuleSources(tenantID, group.Sources()); err != nil {
+	if err := tenant.CheckRuleSources(s.limits, tenantID, group.Sources()); err != nil {
 		return err
 	}
 	if err := s.checkLoadable(tenantID, &group); err != nil {

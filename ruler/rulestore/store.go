@@ -27,22 +27,13 @@ const Prefix = "~duramen/rules/"
 
 func tenantPrefix(tenantID string) string { return Prefix + tenantID + "/" }
 
-// Limits provides the per-tenant limits on the number of rule groups and rules. Zero means no
-// limit.
-type Limits interface {
-	MaxRuleGroupsPerTenant(tenantID string) int
-	MaxRulesPerRuleGroup(tenantID string) int
-	// CheckRuleSources returns an error unless the rules of the owner may read the source tenants.
-	CheckRuleSources(owner string, sources []string) error
-}
-
 // Store keeps the alerting and recording rules of all tenants in a bucket. Each change writes a new
 // version of the tenant's rules. Any number of Stores may share a bucket, even across processes,
 // because a conditional write lets only one of them create each version. A Store starts no
 // goroutine that outlives a call, and is safe for concurrent use.
 type Store struct {
 	bkt         bucket.Bucket
-	limits      Limits
+	limits      tenant.LimitsSource
 	expressions parser.Parser
 	now         func() time.Time
 	log         *slog.Logger
@@ -77,7 +68,7 @@ type Store struct {
 // New returns a Store for bkt, without accessing the bucket. The given parser determines which
 // PromQL syntax is accepted in rules.
 func New(
-	bkt bucket.Bucket, limits Limits, expressions parser.Parser, now func() time.Time, log *slog.Logger,
+	bkt bucket.Bucket, limits tenant.LimitsSource, expressions parser.Parser, now func() time.Time, log *slog.Logger,
 	reg prometheus.Registerer,
 ) *Store {
 	return &Store{

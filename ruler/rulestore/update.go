@@ -179,13 +179,13 @@ func (s *Store) DeleteTenant(ctx context.Context, tenantID string) error {
 // too many rules. Only increases are rejected, so a tenant that already exceeds a limit can still
 // edit and remove rules.
 func (s *Store) checkLimits(tenantID string, old, next []Group) error {
-	if limit := s.limits.MaxRuleGroupsPerTenant(tenantID); limit > 0 && len(next) > limit && len(next) > len(old) {
+	if limit := s.limits.For(tenantID).MaxRuleGroupsPerTenant; limit > 0 && len(next) > limit && len(next) > len(old) {
 		return errkind.New(errkind.Unprocessable,
 			"tenant %s would have %d rule groups, which exceeds the limit of %d (max_rule_groups_per_tenant); %s",
 			tenantID, len(next), limit, tenant.RaiseHint)
 	}
 
-	limit := s.limits.MaxRulesPerRuleGroup(tenantID)
+	limit := s.limits.For(tenantID).MaxRulesPerRuleGroup
 	for i := range next {
 		g := &next[i]
 		if limit <= 0 || len(g.Rules) <= limit {

@@ -107,7 +107,7 @@ type App struct {
 	manifests          *manifest.Owner
 	parameters         *foreignparams.Filter
 	tenantDeletions    *tenantdeletion.Requests
-	limits             *tenant.Limits
+	limits             *tenant.LiveLimits
 	ingester           *ingester.Ingester
 	membership         *membership.Membership  // nil unless this is an ingester in a cluster
 	disk               *membership.Disk        // nil like membership

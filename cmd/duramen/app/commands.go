@@ -66,7 +66,7 @@ func checkConfig(cfg Config, stdout io.Writer) error {
 		return err
 	}
 
-	limits, err := tenant.NewLimits(cfg.Limits, log, nil)
+	limits, err := tenant.NewLiveLimits(cfg.Limits, log, nil)
 	if err != nil {
 		return err
 	}

@@ -35,7 +35,9 @@ func buildUsageRecorder(a *App) (*service.Service, error) {
 			a.tenantAlerts[rule.Alert] = true
 		}
 	}
-	a.notifier.CopyToTenants(func(id, name string) bool { return a.tenantAlerts[name] && a.limits.HealthAlerts(id) })
+	a.notifier.CopyToTenants(func(id, name string) bool {
+		return a.tenantAlerts[name] && a.limits.For(id).HealthAlerts
+	})
 
 	a.usageRecorder = usageseries.New(a.usageSources(), a.logger("usage"), a.reg)
 	return service.NewService("usage series", service.Phases{Running: a.usageRecorder.Run}), nil
@@ -53,7 +55,7 @@ func (a *App) usageSources() usageseries.Sources {
 			return observation
 		},
 		Deletions:    tenantdeletion.NewMarkCache(a.guardedBucket).Refresh,
-		UsageLabel:   a.limits.UsageLabel,
+		UsageLabel:   func(id string) string { return a.limits.For(id).UsageLabel },
 		CountByLabel: a.countByLabel,
 		Storage:      ruleresults.New(a.distributor).Appendable(tenant.System),
 		Stored:       a.querier.QueryableOf(tenant.System),

@@ -44,19 +44,6 @@ import (
 // replicaStart is the start of a 2-hour block range.
 var replicaStart = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 
-// fixedLimits returns the same ingester limits for every tenant.
-type fixedLimits struct{}
-
-func (fixedLimits) Epoch(string) uint64                       { return 0 }
-func (fixedLimits) MaxSeriesPerMetric(string) int             { return 0 }
-func (fixedLimits) ConfiguredSeriesLimits(string) (int, int)  { return 0, 0 }
-func (fixedLimits) MaxSeries(string) int                      { return 0 }
-func (fixedLimits) RetentionPeriod(string) time.Duration      { return 0 }
-func (fixedLimits) MaxMetadata(string) int                    { return 100 }
-func (fixedLimits) StartTimestamps(string) bool               { return false }
-func (fixedLimits) MaxExemplars(string) int                   { return 100 }
-func (fixedLimits) OutOfOrderTimeWindow(string) time.Duration { return 6 * time.Hour }
-
 // replicaIngester starts an ingester with an empty data directory.
 func replicaIngester(t testing.TB, clock func() time.Time) *ingester.Ingester {
 	t.Helper()
@@ -72,7 +59,9 @@ func replicaIngester(t testing.TB, clock func() time.Time) *ingester.Ingester {
 		Dir:          filepath.Join(t.TempDir(), "ingester"),
 		InventoryDir: t.TempDir(),
 		Writer:       "test",
-	}, objects, manifest.NewOwner(objects, clock, log, nil), fixedLimits{}, clock, log, prometheus.NewRegistry())
+	}, objects, manifest.NewOwner(objects, clock, log, nil), &tenant.Limits{Values: tenant.Values{
+		MaxMetadataPerUser: 100, MaxExemplarsPerUser: 100, OutOfOrderTimeWindow: 6 * time.Hour,
+	}}, clock, log, prometheus.NewRegistry())
 	require.NoError(t, err)
 	s := i.Service()
 	require.NoError(t, s.Start(context.Background()))

@@ -92,7 +92,7 @@ func buildAccounts(a *App) (*service.Service, error) {
 	a.accounts = memaccount.New(memaccount.Config{
 		StateBytes:   a.memory.Bytes(memory.TenantState),
 		DefaultLimit: a.memory.TenantBytes(),
-		Limit:        a.limits.MaxMemoryBytes,
+		Limit:        func(id string) int64 { return a.limits.For(id).MaxMemoryBytes },
 	}, a.logger("memory"), a.reg)
 	return nil, nil
 }

@@ -177,6 +177,6 @@ func TestAlertLabelSettingsSurviveConfigPrint(t *testing.T) {
 	require.NoError(t, writeConfig(&printed, cfg))
 
 	limits := tenant.StaticLimits(parse("-config.file=" + writeFile(t, printed.String())).Limits.Values)
-	require.Equal(t, `{n="01", region="north"}`, limits.ExternalLabels("a").String())
-	require.Equal(t, "replica", limits.AlertRelabelConfigs("a")[0].Regex.String())
+	require.Equal(t, `{n="01", region="north"}`, limits.For("a").ExternalLabels.String())
+	require.Equal(t, "replica", limits.For("a").AlertRelabelConfigs[0].Regex.String())
 }

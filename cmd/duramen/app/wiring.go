@@ -186,7 +186,7 @@ func (a *App) purgeRules(ctx context.Context, tenantID string) error {
 }
 
 func buildLimits(a *App) (_ *service.Service, err error) {
-	if a.limits, err = tenant.NewLimits(a.cfg.Limits, a.logger("limits"), a.reg); err != nil {
+	if a.limits, err = tenant.NewLiveLimits(a.cfg.Limits, a.logger("limits"), a.reg); err != nil {
 		return nil, err
 	}
 	if a.cfg.Auth.Enabled() && a.cfg.hasRole(roleIngester) {
@@ -210,14 +210,13 @@ func buildIngester(a *App) (_ *service.Service, err error) {
 		Pressure:         a.pressure.Pressure,
 		Accounts:         a.accounts,
 	}
-	var limits ingester.Limits = a.limits
 	if a.ring != nil {
-		limits = locallimits.ForIngester(a.limits, a.ring, a.instanceID)
+		opts.Cluster = locallimits.ForIngester(a.limits, a.ring, a.instanceID)
 		opts.ReportLoss = a.disk.ReportLoss
 		opts.Replicated = func() bool { return !a.disk.Migrating() && a.ring.Ring().Record().GuaranteedReplicas() > 1 }
 	}
 
-	a.ingester, err = ingester.New(a.cfg.Ingester, opts, a.guardedBucket, a.manifests, limits, a.now,
+	a.ingester, err = ingester.New(a.cfg.Ingester, opts, a.guardedBucket, a.manifests, a.limits, a.now,
 		a.logger("ingester"), a.reg)
 	if err != nil {
 		return nil, err
@@ -337,17 +336,6 @@ func buildQuerier(a *App) (_ *service.Service, err error) {
 }
 
 func buildDistributor(a *App) (_ *service.Service, err error) {
-	var push distributor.Pusher = a.localPusher()
-	var limits distributor.Limits = a.limits
-	if a.ring != nil {
-		role := ring.RoleDistributor
-		if !a.cfg.hasRole(roleDistributor) {
-			role = ring.RoleRuler
-		}
-		push = a.replicator
-		limits = locallimits.ForDistributor(a.limits, a.ring, role)
-	}
-
 	opts := distributor.Options{
 		Now:       a.now,
 		Clock:     a.clock,
@@ -355,11 +343,20 @@ func buildDistributor(a *App) (_ *service.Service, err error) {
 		HAAuditor: a.haAuditor,
 		HATracker: hapair.NewTracker(a.members, a.limits, a.accounts, a.reg),
 	}
+	var push distributor.Pusher = a.localPusher()
+	if a.ring != nil {
+		role := ring.RoleDistributor
+		if !a.cfg.hasRole(roleDistributor) {
+			role = ring.RoleRuler
+		}
+		push = a.replicator
+		opts.Writers = func() int { return len(a.ring.Ring().Members(role)) }
+	}
 	a.onClose(opts.HATracker.Close)
 
 	cfg := a.cfg.Distributor
 	cfg.SeriesCacheBytes = a.memory.Bytes(memory.SeriesCache)
-	a.distributor, err = distributor.New(cfg, opts, push, limits, a.inflight, a.logger("distributor"), a.reg)
+	a.distributor, err = distributor.New(cfg, opts, push, a.limits, a.inflight, a.logger("distributor"), a.reg)
 	if err != nil {
 		return nil, err
 	}

@@ -32,7 +32,7 @@ var errUnverified = incomplete.Temporary("too many zones have unavailable ingest
 
 // Shards provides the size of each tenant's shuffle shard. 0 means all ingesters.
 type Shards interface {
-	IngestionTenantShardSize(tenantID string) int
+	ShardSize(tenantID string) int
 }
 
 // shardSize returns the current size of the tenant's shuffle shard.
@@ -40,7 +40,7 @@ func (f *Fanout) shardSize(tenantID string) int {
 	if f.Shards == nil {
 		return 0
 	}
-	return f.Shards.IngestionTenantShardSize(tenantID)
+	return f.Shards.ShardSize(tenantID)
 }
 
 // callIfHolder sends the request to ingester m, unless m does not hold the tenant.

@@ -29,7 +29,7 @@ import (
 // shardSize implements Shards.
 type shardSize int
 
-func (s shardSize) IngestionTenantShardSize(string) int { return int(s) }
+func (s shardSize) ShardSize(string) int { return int(s) }
 
 // Tenants reads the list before the simulated latency, so the response can be outdated on arrival.
 func (n *node) Tenants(ctx context.Context, since ingesterapi.TenantListVersion) (

@@ -66,7 +66,7 @@ func (q *Querier) gapOutcome(gap error) string {
 		return gapUnverified // It raises no alert, because the bucket outage has its own.
 	case caller.AcceptsGaps:
 		return gapContinued
-	case q.storage.limits.AllowIncompleteReads(q.tenantID):
+	case q.storage.limits.For(q.tenantID).AllowIncompleteReads:
 		return gapAllowed
 	}
 	return gapRejected

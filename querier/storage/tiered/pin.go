@@ -52,10 +52,10 @@ func (s *Storage) AcceptPiece(p Piece) error {
 // borders returns the value of Pin.Borders.
 func (s *Storage) borders(tenantID string, retentionTime int64) []uint64 {
 	borders := []uint64{uint64(s.retentionStartAt(tenantID, retentionTime))}
-	for _, stage := range s.limits.RetentionRules(tenantID).Stages() {
+	for _, stage := range s.limits.For(tenantID).RetentionRules.Stages() {
 		borders = append(borders, uint64(retentionTime-stage.AgeMillis), stage.ID)
 	}
-	return append(borders, replicaLabelsID(s.limits.BlockLabels(tenantID)))
+	return append(borders, replicaLabelsID(s.limits.For(tenantID).BlockLabels))
 }
 
 // checkPin compares a new plan with the pin of q, if there is one. A plan that differs is still complete, but
@@ -104,7 +104,7 @@ func (q *Querier) Layouts(ctx context.Context, _ []*labels.Matcher) ([]Layout, e
 		if q.cacheable { // Otherwise, each querier prefers its own zone.
 			l.Pin.Zones = t.zones()
 		}
-		if q.storage.limits.RollupInterval(q.tenantID) > 0 {
+		if q.storage.limits.For(q.tenantID).RollupInterval > 0 {
 			l.Rollups = m.Rollups
 		}
 	}

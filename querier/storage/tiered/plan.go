@@ -144,7 +144,7 @@ func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tier
 	if out.plan, err = s.plan(ctx, tenantID, cut, mint, maxt, since); err != nil {
 		return out, err
 	}
-	out.classes = s.limits.BlockLabels(tenantID)
+	out.classes = s.limits.For(tenantID).BlockLabels
 	replicated := out.hasReplicas(mint, maxt)
 	if replicated {
 		mint, maxt = widen(mint, maxt, gapfill.Reach)
@@ -352,9 +352,9 @@ func (s *Storage) RetentionStart(tenantID string) int64 {
 // length. The range is [mint, maxt] in milliseconds, narrowed by hints if hints is not nil. The
 // lookback delta is added to the limit, because PromQL extends every selector by that much.
 func checkLength(
-	limits Limits, tenantID string, lookback time.Duration, mint, maxt int64, hints *storage.SelectHints,
+	limits tenant.LimitsSource, tenantID string, lookback time.Duration, mint, maxt int64, hints *storage.SelectHints,
 ) error {
-	limit := limits.MaxQueryLength(tenantID)
+	limit := limits.For(tenantID).MaxQueryLength
 	if limit == 0 || ListsSeries(hints) {
 		return nil
 	}

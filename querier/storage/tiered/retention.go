@@ -20,7 +20,7 @@ const noRetention = math.MinInt64
 // retentionTime returns the time from which the tenant's retention periods are measured, in milliseconds since
 // the Unix epoch. It returns noRetention if there are no such periods, and while clock skew is detected.
 func (s *Storage) retentionTime(tenantID string) int64 {
-	if s.limits.RetentionPeriod(tenantID) > 0 || s.limits.RetentionRules(tenantID) != nil {
+	if s.limits.For(tenantID).RetentionPeriod > 0 || s.limits.For(tenantID).RetentionRules != nil {
 		if now := s.now(); s.opts.ClockCheck.Trusts(now) {
 			return now.UnixMilli()
 		}
@@ -30,7 +30,7 @@ func (s *Storage) retentionTime(tenantID string) int64 {
 
 // retentionStartAt is like RetentionStart for a result of retentionTime.
 func (s *Storage) retentionStartAt(tenantID string, retentionTime int64) int64 {
-	period := s.limits.RetentionPeriod(tenantID)
+	period := s.limits.For(tenantID).RetentionPeriod
 	if period <= 0 || retentionTime == noRetention {
 		return math.MinInt64
 	}
@@ -42,7 +42,7 @@ func (s *Storage) hidden(
 	tenantID string, m *manifest.Manifest, retentionTime, mint, maxt int64,
 ) (*tombstone.Set, error) {
 	set, err := s.manifests.deletions(m, mint, maxt)
-	rules := s.limits.RetentionRules(tenantID)
+	rules := s.limits.For(tenantID).RetentionRules
 	if err != nil || rules == nil || retentionTime == noRetention {
 		return set, err
 	}

@@ -95,7 +95,7 @@ func (q *Querier) withRollups(from tiers, mint, maxt int64, w *rollup.Windows, m
 		return cmp.Or(use.avoided[id.String()], use.avoided[key], use.avoided[allRollups])
 	}
 	switch {
-	case q.storage.limits.RollupInterval(q.tenantID) == 0:
+	case q.storage.limits.For(q.tenantID).RollupInterval == 0:
 		p.record(rollup.DayOf(p.mint), p.lastDay, rawDisabled)
 	case len(from.replicas) > 0: // A rollup summarizes each replica separately.
 		p.record(rollup.DayOf(p.mint), p.lastDay, rawReplicas)

@@ -117,22 +117,6 @@ type Manifests interface {
 	HistoryLost(tenant string) bool
 }
 
-// Limits provides per-tenant limits. Zero means no limit. Limits may change at run time.
-type Limits interface {
-	// AllowIncompleteReads reports whether a read that cannot return warnings succeeds despite a gap.
-	AllowIncompleteReads(tenantID string) bool
-	// BlockLabels classifies the external labels of imported blocks.
-	BlockLabels(tenantID string) tenant.BlockLabels
-	// RollupInterval is 0 if queries must not read rollups.
-	RollupInterval(tenantID string) time.Duration
-	// MaxQueryLength is the longest time range that one selector may read.
-	MaxQueryLength(tenantID string) time.Duration
-	// RetentionPeriod is the maximum age of the samples that queries return.
-	RetentionPeriod(tenantID string) time.Duration
-	// RetentionRules give some series a shorter retention period. The result may be nil.
-	RetentionRules(tenantID string) *tenant.RetentionRules
-}
-
 // Options are the optional arguments of New.
 type Options struct {
 	// LookbackDelta is added to Limits.MaxQueryLength, because PromQL adds it to every selector.
@@ -157,7 +141,7 @@ type Storage struct {
 	recent    Recent
 	store     Store
 	manifests *manifestTracker
-	limits    Limits
+	limits    tenant.LimitsSource
 	now       func() time.Time
 	log       *slog.Logger
 	metrics   *metrics
@@ -166,7 +150,7 @@ type Storage struct {
 
 // New returns a Storage. It starts no goroutine.
 func New(
-	opts Options, recent Recent, store Store, manifests Manifests, limits Limits, now func() time.Time,
+	opts Options, recent Recent, store Store, manifests Manifests, limits tenant.LimitsSource, now func() time.Time,
 	log *slog.Logger, reg prometheus.Registerer,
 ) *Storage {
 	if opts.BucketGap == nil {

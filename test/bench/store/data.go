@@ -15,12 +15,13 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/reader"
 	"github.com/duramendb/duramen/internal/memory"
+	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/blockgen"
 	"github.com/duramendb/duramen/test/samples"
 )
 
 const (
-	tenant = "bench"
+	tenantID = "bench"
 	// start is the start of the first day, 2023-11-15, in milliseconds.
 	start = 1_700_006_400_000
 	// minMetrics is the minimum number of metrics. The cold queries need enough metrics to read
@@ -35,12 +36,6 @@ type dataset struct {
 	blocks []manifest.Block
 	bytes  int64 // total size of all blocks
 }
-
-// unlimited implements the per-tenant query limits with all limits disabled.
-type unlimited struct{}
-
-func (unlimited) MaxFetchedSeriesPerQuery(string) int       { return 0 }
-func (unlimited) MaxFetchedChunkBytesPerQuery(string) int64 { return 0 }
 
 // noIndexBuilder is a series index builder that always fails, because all generated blocks already
 // have a series index.
@@ -72,7 +67,7 @@ func newStore(bkt bucket.Bucket, dir string, memoryBytes, diskBytes int64) (*sto
 		ParallelBlocks: 64, DirectoryCacheBytes: memoryBytes / 20, PageCacheBytes: memoryBytes / 10,
 	}
 	pool := memory.NewPool(memory.PoolConfig{Bytes: memoryBytes / 4}, nil)
-	local, err := reader.NewBucketSource(cfg, bkt, noIndexBuilder{}, disk, pool, unlimited{}, log, nil)
+	local, err := reader.NewBucketSource(cfg, bkt, noIndexBuilder{}, disk, pool, &tenant.Limits{}, log, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -81,7 +76,7 @@ func newStore(bkt bucket.Bucket, dir string, memoryBytes, diskBytes int64) (*sto
 
 // querier returns a querier for the samples of blocks in [mint, maxt].
 func (s *store) querier(blocks []manifest.Block, mint, maxt int64) (storage.Querier, error) {
-	q, err := s.ChunkQuerier(tenant, blocks, nil, mint, maxt)
+	q, err := s.ChunkQuerier(tenantID, blocks, nil, mint, maxt)
 	return samples.Of(q, mint, maxt), err
 }
 

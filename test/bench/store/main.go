@@ -84,7 +84,7 @@ func run(ctx context.Context, args []string) error {
 	printCosts(cold)
 
 	fmt.Printf("\n### Warm queries, compared with the Prometheus block reader on local disk\n\n")
-	warm, err := d.runWarm(ctx, bkt, filepath.Join(*dir, "cache"), filepath.Join(*dir, "bucket", tenant), *rounds)
+	warm, err := d.runWarm(ctx, bkt, filepath.Join(*dir, "cache"), filepath.Join(*dir, "bucket", tenantID), *rounds)
 	if err != nil {
 		return err
 	}
@@ -106,7 +106,7 @@ const spareBytes = 6 << 30
 // write generates the blocks in a filesystem bucket under dir and returns the bucket.
 func (d *dataset) write(dir string) (bucket.Bucket, error) {
 	begin, cpu := time.Now(), cputime.Used()
-	written, err := d.grid.Write(filepath.Join(dir, "bucket", tenant), d.days)
+	written, err := d.grid.Write(filepath.Join(dir, "bucket", tenantID), d.days)
 	if err != nil {
 		return nil, err
 	}

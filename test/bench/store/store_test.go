@@ -49,7 +49,7 @@ func smallDataset(t *testing.T) (*dataset, bucket.Bucket) {
 	bkt := bucket.NewInMemory()
 	require.NoError(t, d.grid.Days(d.days, func(_ int, b *blockgen.Block) error {
 		d.add(b)
-		return b.Put(t.Context(), bkt, tenant)
+		return b.Put(t.Context(), bkt, tenantID)
 	}))
 	return d, bkt
 }
@@ -98,7 +98,7 @@ func TestWarmQueriesMatchPrometheus(t *testing.T) {
 	bkt, err := d.write(dir)
 	require.NoError(t, err)
 	costs, err := d.runWarm(context.Background(), bkt, filepath.Join(dir, "cache"),
-		filepath.Join(dir, "bucket", tenant), 1)
+		filepath.Join(dir, "bucket", tenantID), 1)
 	require.NoError(t, err)
 	for _, c := range costs {
 		require.Zero(t, c.gets, "%s: a warm query must not read from the bucket", c.query.text)

@@ -53,18 +53,6 @@ var (
 	ingestersOnly = ingesterapi.PinnedManifest{Cut: begin}
 )
 
-type noLimits struct{}
-
-func (noLimits) Epoch(string) uint64                       { return 0 }
-func (noLimits) MaxSeriesPerMetric(string) int             { return 0 }
-func (noLimits) ConfiguredSeriesLimits(string) (int, int)  { return 0, 0 }
-func (noLimits) MaxSeries(string) int                      { return 0 }
-func (noLimits) RetentionPeriod(string) time.Duration      { return 0 }
-func (noLimits) MaxMetadata(string) int                    { return 10_000 }
-func (noLimits) StartTimestamps(string) bool               { return false }
-func (noLimits) MaxExemplars(string) int                   { return 10_000 }
-func (noLimits) OutOfOrderTimeWindow(string) time.Duration { return 6 * time.Hour }
-
 // fakeManifest keeps a tenant's manifest in memory.
 type fakeManifest struct {
 	mu sync.Mutex
@@ -117,7 +105,10 @@ func newIngester(t *testing.T) *ingester.Ingester {
 		Dir:          filepath.Join(t.TempDir(), "ingester"),
 		InventoryDir: t.TempDir(),
 		Writer:       "test",
-	}, bucket.NewInMemory(), &fakeManifest{m: &manifest.Manifest{Tenant: tenantID}}, noLimits{},
+	}, bucket.NewInMemory(), &fakeManifest{m: &manifest.Manifest{Tenant: tenantID}},
+		&tenant.Limits{Values: tenant.Values{
+			MaxMetadataPerUser: 10_000, MaxExemplarsPerUser: 10_000, OutOfOrderTimeWindow: 6 * time.Hour,
+		}},
 		clock, discardLogger, prometheus.NewRegistry())
 	require.NoError(t, err)
 	s := i.Service()

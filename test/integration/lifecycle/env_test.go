@@ -38,7 +38,7 @@ type testEnv struct {
 	store   store
 	state   storeState
 	hooks   *hooks
-	limits  *tenant.Limits // A change takes effect when the node restarts.
+	limits  tenant.LimitsSource // A change takes effect when the node restarts.
 	model   *model
 	node    *node
 	dir     string

@@ -108,7 +108,7 @@ func (r hookedRecent) ChunkQuerier(ctx context.Context, id string, v ingesterapi
 	return q, coverage, err
 }
 
-func startNode(t testing.TB, dir string, bkt bucket.Bucket, c *clock, h *hooks, limits *tenant.Limits) *node {
+func startNode(t testing.TB, dir string, bkt bucket.Bucket, c *clock, h *hooks, limits tenant.LimitsSource) *node {
 	t.Helper()
 	log := slog.New(slog.DiscardHandler)
 	n := &node{owner: manifest.NewOwner(bkt, c.now, log, nil)}

@@ -29,7 +29,7 @@ import (
 // cacheEnv simulates a separate querier process with a results cache, which survives restarts of
 // the node. It also runs a compactor.
 type cacheEnv struct {
-	*tenant.Limits
+	tenant.LimitsSource
 
 	w            *testEnv
 	owner        *manifest.Owner
@@ -66,25 +66,25 @@ func (s nodeStore) ChunkQuerier(
 	return s.w.node.store.Reader.ChunkQuerier(id, blocks, hidden, mint, maxt)
 }
 
-func (d *cacheEnv) RetentionRules(string) *tenant.RetentionRules { return d.rules }
+func (d *cacheEnv) For(id string) *tenant.Limits {
+	l := *d.LimitsSource.For(id)
+	l.RetentionPeriod, l.RetentionRules, l.RetentionGracePeriod = d.retention, d.rules, time.Hour
+	l.PackBlocksAfter, l.UnpackBlocks, l.RollupInterval = d.packAfter, d.unpack, d.rollups
+	return &l
+}
 
-func (d *cacheEnv) RetentionPeriod(string) time.Duration      { return d.retention }
-func (d *cacheEnv) PackBlocksAfter(string) time.Duration      { return d.packAfter }
-func (d *cacheEnv) UnpackBlocks(string) bool                  { return d.unpack }
-func (d *cacheEnv) RollupInterval(string) time.Duration       { return d.rollups }
-func (d *cacheEnv) RetentionGracePeriod(string) time.Duration { return time.Hour }
-func (d *cacheEnv) Owner(string) (string, bool)               { return "", true }
-func (d *cacheEnv) ShippedUpTo() int64                        { return d.w.nowMs() }
-func (d *cacheEnv) Replicas() int                             { return 1 }
+func (d *cacheEnv) Owner(string) (string, bool) { return "", true }
+func (d *cacheEnv) ShippedUpTo() int64          { return d.w.nowMs() }
+func (d *cacheEnv) Replicas() int               { return 1 }
 
 // newCacheEnv returns a new cacheEnv. shardSeries and rewriteDelay are the compactor's settings of these names.
 func newCacheEnv(t *testing.T, w *testEnv, shardSeries int, rewriteDelay time.Duration) *cacheEnv {
 	log := slog.New(slog.DiscardHandler)
 	d := &cacheEnv{
-		Limits: tenant.StaticLimits(tenant.DefaultValues()),
-		w:      w,
-		owner:  manifest.NewOwner(w.store.bucket, w.clock.now, log, nil),
-		reg:    prometheus.NewRegistry(),
+		LimitsSource: tenant.StaticLimits(tenant.DefaultValues()),
+		w:            w,
+		owner:        manifest.NewOwner(w.store.bucket, w.clock.now, log, nil),
+		reg:          prometheus.NewRegistry(),
 	}
 	var cfg querier.Config
 	setDefaults(&cfg)

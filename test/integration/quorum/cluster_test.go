@@ -39,6 +39,7 @@ import (
 	"github.com/duramendb/duramen/internal/rpc/grpcpool"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/ring/locallimits"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/ringtest"
 	"github.com/duramendb/duramen/test/samples"
@@ -167,7 +168,7 @@ func newCluster(t testing.TB, change func(*replication.Config)) *cluster {
 	}
 	c.client = rpc.NewClient(c.pool)
 	limits := tenant.StaticLimits(tenant.DefaultValues())
-	c.replicator = replication.New(cfg, c, c, limits, time.Now, c.reg)
+	c.replicator = replication.New(cfg, c, c, locallimits.ForShards(limits, c), time.Now, c.reg)
 	var dcfg distributor.Config
 	setDefaults(t, &dcfg)
 	memory := inflight.New(inflight.Config{MaxBytes: 1 << 30, MaxRequests: 2}, tenant.ClientKey,
