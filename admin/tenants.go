@@ -157,7 +157,7 @@ func (a *API) Tenants(ctx context.Context, r *http.Request, tenantID string) (an
 // if the other instances hold all series.
 func (a *API) SliceUsage(ctx context.Context, slice int) ([]*usage.Tenant, error) {
 	c := a.collectUsage(ctx, selectionParams(tenant.Selection{Slice: slice}))
-	// Version 0.2.0 reports all tenants.
+	// Some parts of a report, such as the tenants that are being deleted, are not limited to the slice.
 	all := slices.DeleteFunc(c.tenants, func(t *usage.Tenant) bool { return tenant.SliceOf(t.Tenant) != slice })
 	if c.err == nil && len(c.missing) > 0 {
 		return all, usage.ErrSizesMissing

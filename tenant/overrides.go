@@ -37,17 +37,8 @@ func ParseOverrides(data []byte, base Values) (Overrides, error) {
 	flags := flag.NewFlagSet("limits", flag.ContinueOnError)
 	v.RegisterFlags(flags)
 	var warnings []error
-	var sections []*yaml.Node
-	for _, limits := range settings.Pairs(settings.Lookup(root, "overrides")) {
-		sections = append(sections, limits)
-	}
-	lenient := settings.IsFromPreviousRelease(flags, root, sections...)
 	apply := func(node *yaml.Node, path, id string) error {
 		ambiguous := settings.CheckAmbiguousLimits(flags, node, path)
-		if ambiguous != nil && lenient {
-			warnings = append(warnings, ambiguous)
-			ambiguous = nil
-		}
 		if err := errors.Join(ambiguous, settings.Apply(flags, "limits", node, path)); err != nil || node == nil {
 			return err
 		}

@@ -98,7 +98,6 @@ func TestSurprisingOverridesAreLogged(t *testing.T) {
 		{"{}", `^[^\n]*retention of tenant changed.*\(defaults\) from=30d to=400d`},
 		{"defaults: {retention_period: 400d}", `^$`},
 		{"overrides: {defaults: {ingestion_rate: 5}}", `overrides.defaults is a tenant`},
-		{"overrides: {a: {ingestion_rate: 0}, b: {max_deletions: 1}}", `overrides.a.ingestion_rate is 0`},
 	} {
 		log.Reset()
 		write(tc[0])
@@ -107,23 +106,17 @@ func TestSurprisingOverridesAreLogged(t *testing.T) {
 	}
 }
 
-func TestFileOfPreviousReleaseKeepsItsMeaning(t *testing.T) {
+func TestAmbiguousValuesAreRejected(t *testing.T) {
 	base := DefaultValues()
 	base.IngestionRate = 5
-	_, err := ParseOverrides([]byte("overrides: {a: {ingestion_tenant_shard_size: -1}}"), base)
-	require.NoError(t, err)
-
-	const shared = "overrides:\n  a: {ingestion_rate: 0, blocked_queries: [{pattern: slow}]}\n"
-	got, err := ParseOverrides([]byte(shared+"  b: {retention_period: 1y}"), base)
+	got, err := ParseOverrides([]byte(`overrides: {a: {ingestion_tenant_shard_size: -1, ingestion_rate: "0", `+
+		`blocked_queries: [{pattern: "(?:)slow"}]}}`), base)
 	require.NoError(t, err)
 	require.Zero(t, got.Tenants["a"].IngestionRate)
 	require.True(t, resolve(got.Tenants["a"], 1).BlockedQueries[0].Matches("sum(slow)", "sum(slow)"))
 
-	for _, rest := range []string{
-		"", "  b: {typo: 1}", "  b: {retention_period: 1y}\ndefaults: {}", "  b: {retention_period: 1y}\nx-a: {}",
-		"  b: {retention_period: 1y, metric_relabel_configs: [{action: labeldrop, regex: a}]}",
-		"  b: {retention_period: 1y, blocked_queries: [{pattern: a, regex: true}]}",
-	} {
+	const shared = "overrides:\n  a: {ingestion_rate: 0, blocked_queries: [{pattern: slow}]}\n"
+	for _, rest := range []string{"", "  b: {typo: 1}", "  b: {max_deletions: 1}"} {
 		_, err = ParseOverrides([]byte(shared+rest), base)
 		require.ErrorContains(t, err, "rejects writes", rest)
 		require.ErrorContains(t, err, "add regex: false", rest)

@@ -4,8 +4,6 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"slices"
-	"strings"
 
 	"go.yaml.in/yaml/v3"
 
@@ -53,37 +51,4 @@ func NeedsQuotes(key string, value *yaml.Node) bool {
 	limit, _ := compat.LookupLimit(key)
 	number, isNumber := numberText(value)
 	return isNumber && number == limit.Conflict.Value
-}
-
-// IsFromPreviousRelease reports whether a file can come from release 0.2.0, but not from Mimir or Cortex. Such a
-// file must keep loading, so its ambiguous values cause only a warning. limits holds all mappings of limits in root.
-func IsFromPreviousRelease(flags *flag.FlagSet, root *yaml.Node, limits ...*yaml.Node) bool {
-	for key := range Pairs(root) {
-		if key.Value == "defaults" || IsExtension(key.Value) {
-			return false
-		}
-	}
-	hasOwnLimit := func(n *yaml.Node) bool { return hasOwnSetting(flags, "limits", n) }
-	isOwn := hasOwnSetting(flags, "", root) || slices.ContainsFunc(limits, hasOwnLimit)
-	return isOwn && !slices.ContainsFunc(limits, hasSyntaxOfMimir)
-}
-
-// hasSyntaxOfMimir reports whether a mapping of limits has an entry that Mimir accepts, but release 0.2.0 rejects.
-// An empty list does not count, because a printed configuration has all keys.
-func hasSyntaxOfMimir(limits *yaml.Node) bool {
-	hasRegex := func(entry *yaml.Node) bool { return Lookup(entry, "regex") != nil }
-	rules, blocked := Lookup(limits, "metric_relabel_configs"), Lookup(limits, "blocked_queries")
-	return rules != nil && len(rules.Content) > 0 || blocked != nil && slices.ContainsFunc(blocked.Content, hasRegex)
-}
-
-// hasOwnSetting reports whether a section has a valid key that Mimir and Cortex would reject. Pass "" as the
-// section for a whole configuration file.
-func hasOwnSetting(flags *flag.FlagSet, section string, node *yaml.Node) bool {
-	for key, value := range Pairs(node) {
-		path := strings.TrimPrefix(section+"."+key.Value, ".")
-		if flags.Lookup(flagName(path)) != nil && compat.IsOwnSetting(path) || hasOwnSetting(flags, path, value) {
-			return true
-		}
-	}
-	return false
 }

@@ -38,8 +38,6 @@ type Layers struct {
 	Removed map[string]string
 	// Variables expands the configuration file.
 	Variables Variables
-	// Ambiguous is set by ApplyFile. It describes the accepted values that have another meaning in Mimir or Cortex.
-	Ambiguous error
 }
 
 // ApplyFile reads the named YAML configuration file and applies its values to the settings. It does
@@ -66,11 +64,7 @@ func (l *Layers) applyYAML(data []byte) error {
 	if err := cmp.Or(l.Variables.Expand(root), l.findRemoved(root, "")); err != nil {
 		return err
 	}
-	limits := Lookup(root, "limits")
-	err = CheckAmbiguousLimits(l.Settings, limits, "limits")
-	if IsFromPreviousRelease(l.Settings, root, limits) {
-		l.Ambiguous, err = err, nil
-	}
+	err = CheckAmbiguousLimits(l.Settings, Lookup(root, "limits"), "limits")
 	return errors.Join(err, Apply(l.Settings, "", root, ""))
 }
 

@@ -200,7 +200,6 @@ func newApp(cfg Config, logOutput io.Writer, env environment) (*App, error) {
 	if err != nil {
 		return nil, err
 	}
-	cfg.warnAboutAmbiguousValues(log)
 
 	// This precedes all changes to the data, so the previous release still runs after a refused start.
 	if err := cfg.requireAuthentication(env.host, log.With("component", "auth")); err != nil {

@@ -46,7 +46,6 @@ func checkConfig(cfg Config, stdout io.Writer) error {
 	log := slog.New(slog.NewTextHandler(&warnings, &slog.HandlerOptions{Level: slog.LevelWarn}))
 
 	cfg.memoryPlan().Log(log)
-	cfg.warnAboutAmbiguousValues(log)
 
 	// A server starts despite an invalid rule file, so checkFiles does not cover rule files.
 	ruleFiles := rulestore.CheckFiles(cfg.Ruler.RuleFiles, cfg.Querier.RuleParser(), log)

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"log/slog"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -58,14 +57,6 @@ type Config struct {
 	Web         web.Config           `yaml:"web"`
 	OwnMetrics  selfMonitoringConfig `yaml:"own_metrics"`
 	Log         logging.Config       `yaml:"log"`
-
-	ambiguous error // see settings.Layers.Ambiguous
-}
-
-func (c *Config) warnAboutAmbiguousValues(log *slog.Logger) {
-	if c.ambiguous != nil {
-		log.Warn("configuration file has ambiguous entries", "err", c.ambiguous)
-	}
 }
 
 // section is a top-level section of the configuration file.

@@ -97,7 +97,6 @@ func Parse(args, environ []string) (_ *Command, err error) {
 	if err := l.cfg.Validate(); err != nil {
 		return nil, err
 	}
-	l.cfg.ambiguous = settings.Summarize(l.Variables.Redact(l.Ambiguous))
 	return &Command{Action: action, Config: l.cfg}, nil
 }
 

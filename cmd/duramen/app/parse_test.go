@@ -68,22 +68,12 @@ func TestExpandEnv(t *testing.T) {
 	}
 }
 
-func TestSettingsThatMimirCannotLoadAreNotAmbiguous(t *testing.T) {
+func TestAmbiguousLimitsAreRejectedOnlyInFiles(t *testing.T) {
 	const limits = "limits: {ingestion_rate: 0, blocked_queries: [{pattern: slow}]}\n"
-	for rest, valid := range map[string]bool{
-		"data_dir: data": true, "log: {level: info}": true, "memberlist: {bind_address: '127.0.0.1:1'}": true,
-		"": false, "target: all": false, "querier: {timeout: 1m}": false, "data_dir: data\nx-a: 1": false,
-	} {
-		cmd, err := Parse([]string{"-config.check", "-config.file=" + writeFile(t, limits+rest)}, nil)
-		if valid {
-			require.NoError(t, err, rest)
-			var out strings.Builder
-			require.NoError(t, Execute(cmd, &out))
-			require.Regexp(t, "ambiguous entries.*rejects writes", out.String())
-		} else {
-			require.ErrorContains(t, err, "rejects writes", rest)
-			require.ErrorContains(t, err, "add regex: false", rest)
-		}
+	for _, rest := range []string{"", "data_dir: data"} {
+		_, err := Parse([]string{"-config.check", "-config.file=" + writeFile(t, limits+rest)}, nil)
+		require.ErrorContains(t, err, "rejects writes", rest)
+		require.ErrorContains(t, err, "add regex: false", rest)
 	}
 	_, err := Parse([]string{"-limits.blocked-queries=[{pattern: slow}]"}, nil)
 	require.NoError(t, err)

@@ -30,7 +30,7 @@ func fetchGroups(ctx context.Context, server *cli.Server) (all []rulestore.Group
 	case err != nil:
 		return nil, err
 	case res.Status == http.StatusNotFound && strings.Contains(string(res.Body), "no rule groups found"):
-		return nil, nil // Release 0.2.0 and Cortex respond like this.
+		return nil, nil // Cortex responds like this.
 	case res.Status != http.StatusOK:
 		return nil, res.Error()
 	}
