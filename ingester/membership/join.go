@@ -8,6 +8,7 @@ import (
 	"math"
 	"time"
 
+	"github.com/duramendb/duramen/internal/migrate"
 	"github.com/duramendb/duramen/ring/gossip"
 	"github.com/duramendb/duramen/ring/instance"
 	"github.com/duramendb/duramen/ring/record"
@@ -187,10 +188,10 @@ func (m *Membership) introduce(ctx context.Context, s *state) error {
 		return err
 	}
 
-	if err := m.disk.dir.JoinRing(m.opts.Zone, s.self.Ordinal); err != nil {
+	if err := m.disk.dir.JoinRing(); err != nil {
 		return err
 	}
-	if err := removeLegacyFiles(m.disk.dir); err != nil {
+	if err := migrate.RemoveLevel1Ring(m.disk.dir.Path()); err != nil {
 		return err
 	}
 	return m.disk.update(func(s *state) { s.Introduced = joined })

@@ -4,20 +4,10 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"io/fs"
-	"path/filepath"
 
 	"github.com/duramendb/duramen/internal/datadir"
-	"github.com/duramendb/duramen/internal/fsutil"
-	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/internal/migrate"
 	"github.com/duramendb/duramen/ring/record"
-)
-
-// These files in the ring directory hold the state of release 0.1.0.
-const (
-	legacyTableName     = "members.json"
-	legacyIdentityName  = "member.json"
-	legacyHeartbeatName = "heartbeat.json"
 )
 
 // previousRing describes a deployment that wrote samples without a record: a cluster of release 0.1.0,
@@ -30,57 +20,25 @@ type previousRing struct {
 	damaged bool // true if this disk has a known loss
 }
 
-// legacyEntry is a ring entry of release 0.1.0.
-type legacyEntry struct {
-	ring.Member
-
-	Factor     int   `json:"replication_factor"`
-	Floor      int64 `json:"floor"`
-	LostBefore int64 `json:"lost_before"`
-	SoftLoss   bool  `json:"lost_moment"`
-	Forgotten  struct {
-		Floor int64 `json:"floor"`
-	} `json:"forgotten"`
-}
-
 // readLegacyRing returns nil unless the directory belongs to an ingester of release 0.1.0 that has joined.
 // A disk without a readable ring can still register after another disk has listed it.
 func readLegacyRing(dir *datadir.Dir) (*previousRing, error) {
-	var file struct{ Entries []legacyEntry }
-	err := fsutil.ReadJSON(filepath.Join(dir.RingDir(), legacyTableName), &file)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fsutil.ErrCorrupt) {
-		return nil, fmt.Errorf("read the ring of release 0.1.0: %w", err)
+	old, err := migrate.ReadLevel1Ring(dir.Path(), dir.StorageID())
+	if old == nil {
+		return nil, err
 	}
-
-	var p previousRing
-	for _, e := range file.Entries {
-		p.floor = max(p.floor, e.Floor, e.Forgotten.Floor)
-		d := record.Disk{StorageID: e.StorageID, Instance: e.ID, Zone: e.Zone, Ordinal: e.Ordinal}
-		switch {
-		case !e.Has(ring.RoleIngester) || e.Fresh || e.Ordinal < 0:
-		case e.StorageID == dir.StorageID():
-			p.self, p.factor, p.damaged = &d, e.Factor, e.LostBefore > 0 && !e.SoftLoss
-		case e.HoldsData():
-			p.others = append(p.others, d)
-		}
+	disk := func(i migrate.Level1Ingester) record.Disk {
+		return record.Disk{StorageID: i.StorageID, Instance: i.ID, Zone: i.Zone, Ordinal: i.Ordinal}
 	}
-	if p.self == nil || err != nil {
-		return nil, nil
+	p := &previousRing{self: new(disk(old.Self)), factor: old.Factor, floor: old.Floor, damaged: old.Damaged}
+	for _, other := range old.Others {
+		p.others = append(p.others, disk(other))
 	}
-	return &p, nil
+	return p, nil
 }
 
 // Migrating reports whether the disk still has the state of release 0.1.0.
-func (d *Disk) Migrating() bool {
-	return fsutil.Exists(filepath.Join(d.dir.RingDir(), legacyTableName))
-}
-
-func removeLegacyFiles(dir *datadir.Dir) (err error) {
-	for _, name := range []string{legacyTableName, legacyIdentityName, legacyHeartbeatName} {
-		err = errors.Join(err, fsutil.Remove(filepath.Join(dir.RingDir(), name)))
-	}
-	return err
-}
+func (d *Disk) Migrating() bool { return migrate.HasLevel1Ring(d.dir.Path()) }
 
 // loadPrevious sets m.previous, unless the disk has been in a record.
 func (m *Membership) loadPrevious() (err error) {

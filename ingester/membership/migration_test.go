@@ -23,9 +23,9 @@ const (
 func legacyDir(t *testing.T, entries ...string) *datadir.Dir {
 	dir := openDir(t)
 	data := strings.ReplaceAll(`{"entries":[`+strings.Join(entries, "},")+`}]}`, "SELF", dir.StorageID())
-	require.NoError(t, errors.Join(dir.JoinRing("a", 0), os.MkdirAll(dir.RingDir(), 0o755),
+	require.NoError(t, errors.Join(dir.JoinRing(), os.MkdirAll(dir.RingDir(), 0o755),
 		os.MkdirAll(filepath.Join(dir.IngesterDir(), "team"), 0o755),
-		os.WriteFile(filepath.Join(dir.RingDir(), legacyTableName), []byte(data), 0o600)))
+		os.WriteFile(filepath.Join(dir.RingDir(), "members.json"), []byte(data), 0o600)))
 	return dir
 }
 

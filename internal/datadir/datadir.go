@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/duramendb/duramen/internal/fsutil"
+	"github.com/duramendb/duramen/internal/migrate"
 )
 
 const (
@@ -47,6 +48,9 @@ func Open(path string, log *slog.Logger) (*Dir, error) {
 		return nil, err
 	}
 	d := &Dir{path: path, lock: lock}
+	if err := migrate.DataDir(path); err != nil {
+		return nil, errors.Join(err, d.Close())
+	}
 	if err := d.openInstance(log); err != nil {
 		return nil, errors.Join(err, d.Close())
 	}

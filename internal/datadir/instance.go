@@ -20,9 +20,9 @@ import (
 // restarted.
 type instance struct {
 	StorageID string `json:"storage_id"`
-	// ZoneOrdinal is the ring position of the ingester that uses this directory. It is nil before
-	// the ingester first joins and after it has left.
-	ZoneOrdinal *zoneOrdinal `json:"place,omitempty"`
+	// InRing is nil before the ingester that uses this directory first joins, and after it has left. Earlier
+	// levels store an object with fields here.
+	InRing *struct{} `json:"place,omitempty"`
 	// FormatLevel is the newest format level of the files in the directory, or 0 for level 1. The level
 	// in the bucket does not protect these files, because a process can start during a bucket outage.
 	FormatLevel int `json:"format_level,omitempty"`
@@ -53,11 +53,8 @@ func (d *Dir) openInstance(log *slog.Logger) error {
 		return fmt.Errorf("failed to read the file that stores the data directory's unique ID: %w", err)
 	default:
 		*i = instance{}
-		// Release 0.1.0 wrote the first file. Both may also be corrupt or missing.
-		for _, file := range []string{"member.json", "identity.json"} {
-			_ = fsutil.ReadJSON(filepath.Join(d.RingDir(), file), i)
-		}
-		log.Warn("file that stores the ID and zone of this data directory is corrupt, rewriting it", "file", name,
+		_ = fsutil.ReadJSON(filepath.Join(d.RingDir(), "identity.json"), i) // It may also be corrupt or missing.
+		log.Warn("file that stores the ID of this data directory is corrupt, rewriting it", "file", name,
 			"err", err, "storage", i.StorageID)
 	}
 

@@ -70,7 +70,7 @@ func TestRingMemberWithSamplesNeedsIngester(t *testing.T) {
 		require.Equal(t, id, d.StorageID())
 	}
 
-	require.NoError(t, d.JoinRing("a", 1))
+	require.NoError(t, d.JoinRing())
 	reopen()
 	require.NoError(t, os.MkdirAll(filepath.Join(d.IngesterDir(), "lost+found"), 0o755))
 	require.NoError(t, d.CheckWithoutIngester())

@@ -10,18 +10,10 @@ import (
 	"github.com/duramendb/duramen/internal/fsutil"
 )
 
-// zoneOrdinal is the position of an ingester in the ring. Only release 0.1.0 reads the values.
-type zoneOrdinal struct {
-	Zone    string `json:"zone"`
-	Ordinal int    `json:"ordinal"`
-}
-
 // JoinRing durably records that a cluster member stores samples in the directory. Unlike the files in
 // RingDir, this fact cannot be removed without the StorageID.
-func (d *Dir) JoinRing(zone string, ordinal int) error {
-	return d.update("the ingester's zone and ordinal", func(i *instance) {
-		i.ZoneOrdinal = &zoneOrdinal{Zone: zone, Ordinal: ordinal}
-	})
+func (d *Dir) JoinRing() error {
+	return d.update("that the ingester has joined the ring", func(i *instance) { i.InRing = &struct{}{} })
 }
 
 // CheckWithoutIngester returns an error if a cluster member without an ingester must not use the directory.
@@ -38,13 +30,13 @@ func (d *Dir) CheckWithoutIngester() error {
 // may then be cleaned, or be used with any position and replication factor.
 func (d *Dir) LeaveRing() error {
 	return d.update("that the ingester has left the ring", func(i *instance) {
-		i.ZoneOrdinal, i.InventoryRecords = nil, 0
+		i.InRing, i.InventoryRecords = nil, 0
 	})
 }
 
 // RemoveRingState durably turns the directory into that of a single node.
 func (d *Dir) RemoveRingState() error {
-	err := d.update("that a single node uses the directory", func(i *instance) { i.ZoneOrdinal = nil })
+	err := d.update("that a single node uses the directory", func(i *instance) { i.InRing = nil })
 	if err != nil || !fsutil.Exists(d.RingDir()) {
 		return err
 	}
@@ -52,7 +44,7 @@ func (d *Dir) RemoveRingState() error {
 }
 
 // IsInRing reports whether an ingester has joined a ring with the directory, and has not left it.
-func (d *Dir) IsInRing() bool { return d.current().ZoneOrdinal != nil }
+func (d *Dir) IsInRing() bool { return d.current().InRing != nil }
 
 // HoldsSamples reports whether the ingester has the directory of any tenant. An unreadable directory counts.
 func (d *Dir) HoldsSamples() bool {

@@ -14,11 +14,10 @@ import (
 	"github.com/duramendb/duramen/ring/record"
 )
 
-// Names of the files in which an instance saves its gossip state. The files of release 0.1.0 are read if
-// these are missing. They are never written, because the migration and a rollback need them.
+// Names of the files in which an instance saves its gossip state.
 const (
-	identityName, legacyIdentityName = "identity.json", "member.json"
-	tableName, legacyTableName       = "gossip.json", "members.json"
+	identityName = "identity.json"
+	tableName    = "gossip.json"
 )
 
 // identity is the state that a member keeps across restarts. It is saved before it is gossiped, so that
@@ -46,11 +45,8 @@ type tableFile struct {
 // readFile decodes a JSON file in the member's ring directory. It returns the zero value if the
 // file is missing. A corrupt file is renamed and treated as missing, because the other members can
 // supply its content.
-func readFile[T any](n *Node, name, legacyName string) (v T, err error) {
+func readFile[T any](n *Node, name string) (v T, err error) {
 	path := filepath.Join(n.dir, name)
-	if !fsutil.Exists(path) {
-		path = filepath.Join(n.dir, legacyName)
-	}
 	err = fsutil.ReadJSON(path, &v)
 	if errors.Is(err, fsutil.ErrCorrupt) {
 		n.log.Error("corrupt ring state file quarantined, recovering the state from other members", "err", err)
@@ -71,7 +67,7 @@ func (n *Node) load() error {
 	n.mtx.Lock()
 	defer n.mtx.Unlock()
 	now := n.now()
-	id, err := readFile[identity](n, identityName, legacyIdentityName)
+	id, err := readFile[identity](n, identityName)
 	if err != nil {
 		return err
 	}
@@ -80,7 +76,7 @@ func (n *Node) load() error {
 		id = identity{StorageID: n.instance.StorageID, Registered: now.UnixMilli(), Epoch: id.Epoch}
 	}
 
-	saved, err := readFile[tableFile](n, tableName, legacyTableName)
+	saved, err := readFile[tableFile](n, tableName)
 	if err != nil {
 		return err
 	}
