@@ -34,31 +34,29 @@ func (n *Node) Cluster() string { return *n.clusterID.Load() }
 // ClusterTag returns the cluster ID with the protocol version.
 func (n *Node) ClusterTag() string { return version.ClusterTag(n.instance.Protocol, n.Cluster()) }
 
-// NodeMeta implements memberlist.Delegate.
-func (d *delegate) NodeMeta(int) []byte { return []byte(d.n.ClusterTag()) }
-
 // NotifyAlive implements memberlist.AliveDelegate. It rejects nodes of other clusters and protocol versions.
 func (d *delegate) NotifyAlive(peer *memberlist.Node) error {
 	if peer.Name == d.n.name {
 		return nil
 	}
-	protocol, cluster := version.ParseClusterTag(string(peer.Meta))
-	return cmp.Or(d.n.checkProtocol(protocol, cluster), d.n.checkSameCluster(cluster))
+	meta := parseNodeMeta(peer.Meta)
+	return cmp.Or(d.n.checkProtocol(meta), d.n.checkSameCluster(meta.cluster))
 }
 
 // NotifyMerge implements memberlist.MergeDelegate. It rejects a state exchange with a member of another
 // cluster or protocol version. peers lists all nodes that the remote member knows, including itself.
 func (d *delegate) NotifyMerge(peers []*memberlist.Node) error {
-	protocol, other := d.n.instance.Protocol, ""
+	remote := nodeMeta{protocol: d.n.instance.Protocol}
 	for _, peer := range peers {
-		p, id := version.ParseClusterTag(string(peer.Meta))
-		if other == "" || id != "" && peer.State == memberlist.StateAlive {
-			protocol, other = p, id
+		meta := parseNodeMeta(peer.Meta)
+		if remote.cluster == "" || meta.cluster != "" && peer.State == memberlist.StateAlive {
+			remote = meta
 		}
 	}
-	if err := d.n.checkProtocol(protocol, other); err != nil {
+	if err := d.n.checkProtocol(remote); err != nil {
 		return err
 	}
+	other := remote.cluster
 	if _, valid := record.FirstBucket(other); valid && d.n.Cluster() == "" {
 		d.n.mtx.Lock()
 		d.n.callers[other]++

@@ -164,7 +164,7 @@ func TestMemberWithOtherProtocolIsRejected(t *testing.T) {
 		for _, knowsCluster := range []bool{false, true} {
 			faketime.Test(t, func(t *testing.T) {
 				w := newTestNetwork(t, "old", "new")
-				old := w.at("old").start()
+				old := w.at("old").start(func(_ *Config, s *Instance) { s.Version = "0.9.1-dev" })
 				bucket := ""
 				if knowsCluster {
 					bucket, _ = record.FirstBucket(old.Cluster())
@@ -177,7 +177,7 @@ func TestMemberWithOtherProtocolIsRejected(t *testing.T) {
 				require.Equal(t, []string{"new"}, w.knownIDs("new"))
 				require.Equal(t, []string{"old"}, w.knownIDs("old"))
 				_, err := h.ListedCluster()
-				require.ErrorContains(t, err, "127.0.0.1:1 runs a release with another protocol version")
+				require.ErrorContains(t, err, "127.0.0.1:1 runs release 0.9.1-dev, which has another protocol version")
 				require.Contains(t, h.Problems(), err.Error())
 			})
 		}

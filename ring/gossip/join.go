@@ -1,6 +1,7 @@
 package gossip
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -95,8 +96,9 @@ type joinResult struct {
 	total     int            // number of addresses plus names that failed to resolve
 	byCluster map[string]int // number of addresses per cluster ID
 	missing   []string       // addresses and names that did not respond
-	// otherProtocol is the highest address of a member with another protocol version, or "".
-	otherProtocol string
+	// otherProtocol is the highest address of a member with another protocol version, or "". otherRelease
+	// describes the release of that member.
+	otherProtocol, otherRelease string
 }
 
 // joinMissing connects to peers that are not yet in this member's gossip cluster. It tries the
@@ -135,9 +137,12 @@ func (n *Node) joinMissing(ctx context.Context, all bool, joined func()) *joinRe
 		} else if n.size() > 1 {
 			joined()
 		}
+		release, otherProtocol := releaseFromJoinError(err)
 		switch {
-		case isOtherProtocol(err):
-			result.otherProtocol = max(result.otherProtocol, address)
+		case otherProtocol:
+			if address > result.otherProtocol {
+				result.otherProtocol, result.otherRelease = address, cmp.Or(release, n.lastKnownRelease(address))
+			}
 		case !slices.Contains(listed, address):
 		case responded:
 			result.byCluster[cluster]++

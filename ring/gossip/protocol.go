@@ -4,26 +4,63 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+
+	"github.com/duramendb/duramen/internal/version"
 )
 
-// errOtherProtocol rejects a member of this cluster that has another protocol version.
-var errOtherProtocol = errors.New("remote member has another protocol version")
+// otherProtocolPrefix precedes the remote member's release in the error that rejects it. The release must be
+// parsed from the text, because memberlist does not wrap the error.
+const otherProtocolPrefix = "remote member has another protocol version, and runs release "
 
-// checkProtocol returns errOtherProtocol if a remote member has another protocol version, and may belong
+// nodeMeta is what a member announces about itself before any of its messages is accepted.
+type nodeMeta struct {
+	protocol         int
+	cluster, release string // Releases without a protocol version announce only the cluster.
+}
+
+// NodeMeta implements memberlist.Delegate.
+func (d *delegate) NodeMeta(int) []byte { return []byte(d.n.ClusterTag() + " " + d.n.instance.Version) }
+
+func parseNodeMeta(data []byte) (m nodeMeta) {
+	tag, release, _ := strings.Cut(string(data), " ")
+	if m.protocol, m.cluster = version.ParseClusterTag(tag); m.protocol < 0 {
+		m.cluster = string(data)
+	} else {
+		m.release = release
+	}
+	return m
+}
+
+// checkProtocol returns an error if a remote member has another protocol version, and may belong
 // to this cluster. The members of other clusters are left to checkSameCluster, because an address that
 // has moved to another cluster must not block an upgrade.
-func (n *Node) checkProtocol(protocol int, cluster string) error {
+func (n *Node) checkProtocol(peer nodeMeta) error {
 	own := n.Cluster()
-	mayBeOwnCluster := own == "" || cluster == "" || cluster == own
-	if protocol != n.instance.Protocol && mayBeOwnCluster {
-		return errOtherProtocol
+	mayBeOwnCluster := own == "" || peer.cluster == "" || peer.cluster == own
+	if peer.protocol != n.instance.Protocol && mayBeOwnCluster {
+		return fmt.Errorf("%s%q", otherProtocolPrefix, peer.release)
 	}
 	return nil
 }
 
-// isOtherProtocol reports whether a join failed with errOtherProtocol. memberlist does not wrap the error.
-func isOtherProtocol(err error) bool {
-	return err != nil && strings.Contains(err.Error(), errOtherProtocol.Error())
+// releaseFromJoinError returns the release of a member that checkProtocol has rejected, or "" if the member did not
+// announce it. ok is false for any other error, and for nil.
+func releaseFromJoinError(err error) (release string, ok bool) {
+	_, rest, ok := strings.Cut(fmt.Sprint(err), otherProtocolPrefix)
+	_, _ = fmt.Sscanf(rest, "%q", &release) // The release is only displayed.
+	return release, ok
+}
+
+// lastKnownRelease describes the release of the member at a gossip address from the saved ring.
+func (n *Node) lastKnownRelease(address string) string {
+	n.mtx.Lock()
+	defer n.mtx.Unlock()
+	for id, at := range n.peers {
+		if e, ok := n.table.Get(id); ok && at == address && e.Member.Version != "" {
+			return e.Member.Version + " (when it was last seen)"
+		}
+	}
+	return "0.3.0 or earlier"
 }
 
 // CheckProtocols returns an error before the first attempt to reach the other members, and while one of
@@ -40,7 +77,7 @@ func (r *joinResult) protocolProblem() error {
 	if r.otherProtocol == "" {
 		return nil
 	}
-	return fmt.Errorf("the member at %s runs a release with another protocol version, which cannot share a cluster "+
-		"with this release; stop all members, and then start them with one release. See docs/how-to/upgrade.md",
-		r.otherProtocol)
+	return fmt.Errorf("the member at %s runs release %s, which has another protocol version and cannot share a "+
+		"cluster with this release; stop all members, and then start them with one release. See "+
+		"docs/how-to/upgrade.md", r.otherProtocol, r.otherRelease)
 }

@@ -30,7 +30,7 @@ func TestFullStop(t *testing.T) {
 	u.strictPhase("a mixed cluster is refused", func() {
 		require.NoError(t, b.Terminate(startTimeout))
 		b.spec.Binary = duramenBinary
-		u.launchAndAwaitReason("another protocol version", b)
+		u.launchAndAwaitReason("(when it was last seen), which has another protocol version", b)
 		u.awaitRequests("zone b misses samples", 40, 20)
 		u.replaceZone(b.Zone, previous)
 		require.Equal(t, previousLevel, u.finalizedLevel(a))
