@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/distributor/clients"
-	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -58,46 +57,29 @@ func describeResult(w *clients.Write, result *WriteResult, err error) {
 }
 
 // WarningResourceTooLarge is the reason of the warning for an OTLP resource whose attributes were shortened or
-// omitted. Problems does not report it, because no sample is lost and Java clients cause it with every request.
+// omitted.
 const WarningResourceTooLarge = "resource_too_large"
 
 // Problems reports the selected tenants whose distinct series are merged or deduplicated, or whose
 // recent writes were accepted with a warning.
 func (d *Distributor) Problems(selected tenant.Selection) (problems []tenant.Problem) {
-	for _, t := range d.tenants.All() {
-		if !selected.Has(t.id) {
-			continue
-		}
-		add := func(kind tenant.ProblemKind, reason string, n int, example string) {
+	for i, example := range d.events.Current(d.now()) {
+		if i.Problem() != "" && selected.Has(i.Tenant) {
 			problems = append(problems, tenant.Problem{
-				Tenant: t.id, Kind: kind, Reason: reason, Value: float64(n), Example: example,
+				Tenant: i.Tenant, Kind: tenant.ProblemKind(i.Problem()), Reason: i.Reason, Value: 1, Example: example,
 			})
 		}
-		for key, value := range t.warnings.Range {
-			reason, hits := key.(string), value.(*limitHits)
-			kind, window := classifyWarning(reason)
-			if reason != WarningResourceTooLarge && hits.recent(d.now(), window) {
-				example, _ := hits.example.Load().(string)
-				add(kind, reason, 1, example)
-			}
+	}
+	for _, t := range d.tenants.All() {
+		if d.opts.HAAuditor == nil || !selected.Has(t.id) {
+			continue
 		}
-		if d.opts.HAAuditor != nil {
-			for _, l := range d.opts.HAAuditor.Losses(t.id) {
-				add(tenant.SeriesConflicts, "ha_pair", l.Missing,
-					fmt.Sprintf("only replica %q of %q sends %s", l.Replica, l.Cluster, l.Example))
-			}
+		for _, l := range d.opts.HAAuditor.Losses(t.id) {
+			problems = append(problems, tenant.Problem{
+				Tenant: t.id, Kind: tenant.SeriesConflicts, Reason: "ha_pair", Value: float64(l.Missing),
+				Example: fmt.Sprintf("only replica %q of %q sends %s", l.Replica, l.Cluster, l.Example),
+			})
 		}
 	}
 	return problems
-}
-
-// classifyWarning returns the problem that a warning about a write causes, and how long the problem lasts.
-func classifyWarning(reason string) (tenant.ProblemKind, time.Duration) {
-	switch reason {
-	case ingesterapi.WarningMergedStreams:
-		return tenant.SeriesConflicts, mergeWindow
-	case ingesterapi.WarningUnverifiedRetry:
-		return tenant.WriteWarnings, retryWindow
-	}
-	return tenant.WriteWarnings, warningWindow
 }

@@ -118,6 +118,7 @@ type Distributor struct {
 	requests sync.Pool // of *request
 	metrics  *metrics
 	writes   health.WriteTracker
+	events   health.Events
 	uptime   writestatus.Uptime
 }
 
@@ -184,9 +185,7 @@ type tenantState struct {
 	writeStatus writestatus.Tracker // of client requests
 	metrics     *metrics
 
-	rateLimit, seriesLimit limitHits
-	warnings               sync.Map // *limitHits by the reason of a warning
-	flood                  floodGuard
+	flood floodGuard
 }
 
 // Close implements tenantcache.Cache.

@@ -60,7 +60,7 @@ func TestDroppedSeriesAreNeitherRejectedNorRateLimited(t *testing.T) {
 		}
 		require.Empty(t, f.take())
 		require.Empty(t, f.Rejections())
-		require.NoError(t, f.CheckLimits())
+		require.NoError(t, f.CheckEvents("tenant limits"))
 
 		kept := currentSeries("__name__", "kept")
 		require.Less(t, f.send(kept, kept).Code, 300)

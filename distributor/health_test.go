@@ -72,7 +72,7 @@ func TestRateLimitedSamplesAreCountedAndLogged(t *testing.T) {
 		var log bytes.Buffer
 		d.log = slog.New(slog.NewTextHandler(&log, nil))
 		require.Equal(t, http.StatusOK, post(t, d, scrape(10, 0)).Code)
-		require.NoError(t, d.CheckLimits())
+		require.NoError(t, d.CheckEvents("tenant limits"))
 
 		for range 5 {
 			time.Sleep(15 * time.Second)
@@ -82,11 +82,11 @@ func TestRateLimitedSamplesAreCountedAndLogged(t *testing.T) {
 		require.Equal(t, 45.0, testutil.ToFloat64(d.metrics.received.WithLabelValues("t")))
 		require.Equal(t, 2, strings.Count(log.String(), "samples rejected by the rate limit"), "one line per minute")
 		require.Contains(t, log.String(), "tenant=t samples=28")
-		require.Equal(t, health.Warning, health.StateOf(d.CheckLimits()))
+		require.Equal(t, health.Warning, health.StateOf(d.CheckEvents("tenant limits")))
 		require.NoError(t, d.CheckWrites(), "the process is not at fault")
 
-		time.Sleep(limitWindow)
-		require.NoError(t, d.CheckLimits())
+		time.Sleep(2 * time.Minute)
+		require.NoError(t, d.CheckEvents("tenant limits"))
 	})
 }
 

@@ -182,7 +182,7 @@ func TestMergedSeriesAreReported(t *testing.T) {
 				require.Less(t, f.send(series...).Code, 300)
 			}
 			require.Equal(t, want, f.merges(), requests)
-			require.Equal(t, want > 0, f.CheckStreams() != nil)
+			require.Equal(t, want > 0, f.CheckEvents("merged streams") != nil)
 		})
 	}
 }

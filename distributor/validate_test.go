@@ -148,8 +148,8 @@ func TestReducedResolutionIsReported(t *testing.T) {
 
 				// One request must be reported for long enough to fire an alert.
 				sent := time.Now()
-				for after, want := range map[time.Duration]int{12 * time.Minute: tc.warnings, time.Hour: 0} {
-					d.now = func() time.Time { return sent.Add(after) }
+				for hours, want := range []int{tc.warnings, 0} {
+					d.now = func() time.Time { return sent.Add(12*time.Minute + time.Duration(hours)*time.Hour) }
 					problems := d.Problems(tenant.Selection{})
 					require.Len(t, problems, want)
 					for _, p := range problems {

@@ -137,7 +137,7 @@ func (r *request) recordResult(format string, v *WriteResult, err error) {
 	case err != nil:
 		result = errkind.Of(err).String()
 		if r.tenant != nil && errkind.Of(err) == errkind.Limited && !r.fromRules {
-			r.d.recordRateLimited(r.tenant, v.Sent.Samples())
+			r.d.recordRateLimited(r.tenant, v.Sent.Samples(), err)
 		}
 	case len(v.Rejected) > 0:
 		result = "rejected"

@@ -1,6 +1,6 @@
 // Package health runs the health checks of a process. Every consumer gets the same results: /healthz,
-// the Cluster page, the log, and the metric that the bundled alerts use. The package defines no
-// checks itself; cmd/duramen/app lists them. See docs/decisions/0032-one-health-model.md.
+// the Cluster page, the log, and the metric that the bundled alerts use. Each threshold is
+// therefore defined once, in its check. Conditions lists the checks, and cmd/duramen/app connects them to components.
 package health
 
 import (

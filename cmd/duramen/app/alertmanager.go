@@ -1,7 +1,6 @@
 package app
 
 import (
-	"context"
 	"errors"
 	"net/http"
 	"os"
@@ -36,6 +35,7 @@ func buildAlertmanager(a *App) (_ *service.Service, err error) {
 	if err != nil {
 		return nil, err
 	}
+	a.watch("built-in alertmanager", a.alertmanager.Check)
 	return a.alertmanager.Service(), nil
 }
 
@@ -46,8 +46,6 @@ func buildNotificationDrain(a *App) (*service.Service, error) {
 		return nil
 	}}), nil
 }
-
-func (a *App) checkAlertmanager(context.Context) error { return a.alertmanager.Check() }
 
 // connectAlertmanager lets the HTTP routes and the notifier reach the replicas of the built-in Alertmanager.
 func (a *App) connectAlertmanager() {

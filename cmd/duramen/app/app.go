@@ -170,6 +170,7 @@ type App struct {
 type builtComponent struct {
 	component
 	service *service.Service
+	checks  []health.Check
 }
 
 // environment holds the dependencies of an App that tests replace.
@@ -215,7 +216,8 @@ func newApp(cfg Config, logOutput io.Writer, env environment) (*App, error) {
 	a.cores = cores.New(runtime.GOMAXPROCS(0))
 	a.members = memberrpc.NewStandalone()
 	a.parameters = foreignparams.NewFilter(a.logger("http"), a.reg)
-	for _, c := range wiring(cfg) {
+	for i, c := range wiring(cfg) {
+		a.components = append(a.components, builtComponent{component: c})
 		s, err := c.build(a)
 		if err != nil {
 			return nil, errors.Join(fmt.Errorf("build %s: %w", c.name, err), a.close())
@@ -223,7 +225,7 @@ func newApp(cfg Config, logOutput io.Writer, env environment) (*App, error) {
 		if s == nil {
 			s = service.NewService(c.name, service.Phases{})
 		}
-		a.components = append(a.components, builtComponent{c, s})
+		a.components[i].service = s
 	}
 
 	a.monitor = health.NewMonitor(a.healthChecks(), a.logger("health"))

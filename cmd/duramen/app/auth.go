@@ -34,6 +34,11 @@ func buildGuard(a *App) (*service.Service, error) {
 		AdminAPI:        a.cfg.Server.adminAPI(),
 		Operator:        a.operator,
 	}, log, a.reg)
+	a.probe("credentials", 0, a.guard.Check)
+	if a.cfg.Auth.Enabled() {
+		a.watch("issuer keys", a.guard.CheckKeys)
+		a.watch("logins", a.guard.CheckLogins)
+	}
 	return a.guard.Service(), nil
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/bucket/backend"
 	"github.com/duramendb/duramen/chunkstore/bucket/identity"
+	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/service"
 )
@@ -51,6 +52,13 @@ func buildBucket(a *App) (_ *service.Service, err error) {
 		// If postponed, the identity check runs before the first bucket operation, and the check
 		// for conditional writes runs before the first manifest update.
 		phases.Starting = a.probeBucket
+	}
+	a.probe("bucket", bucket.CheckInterval, a.checkBucket)
+	a.probe("bucket latency", 0, func(ctx context.Context) error {
+		return health.AsWarning(a.bucketLatency.Run(ctx, a.bucket))
+	})
+	if a.writesManifests() {
+		a.probe("bucket writes", 0, bucket.NewWriteCheck(a.guardedBucket).Run)
 	}
 	return service.NewService("bucket", phases), nil
 }

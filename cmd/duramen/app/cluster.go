@@ -8,6 +8,7 @@ import (
 	"os"
 	"slices"
 
+	"github.com/duramendb/duramen/admin"
 	"github.com/duramendb/duramen/ingester/rpc"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/querier/storage/peermanifest"
@@ -63,6 +64,7 @@ func buildRing(a *App) (*service.Service, error) {
 		a.ring.OnManifest(a.manifests.NoteVersion)
 	}
 	a.instanceID = id
+	a.watch("ring", a.checkRing)
 	return a.ring.Service(), nil
 }
 
@@ -90,7 +92,7 @@ func portOf(address string) string {
 }
 
 // checkRing is the health check of the ring.
-func (a *App) checkRing(context.Context) error {
+func (a *App) checkRing() error {
 	var errs []error
 	for _, text := range a.ring.Problems() {
 		errs = append(errs, errors.New(text))
@@ -155,6 +157,8 @@ func buildPeers(a *App) (*service.Service, error) {
 	if a.manifests != nil {
 		a.peerManifests = peermanifest.New(a.manifests, a.members, a.guardedBucket.Verify, a.logger("manifest"), a.reg)
 	}
+	a.watch(admin.CheckPeers, a.peerSync.CheckPeers)
+	a.watch(admin.CheckZones, a.peerSync.CheckZones)
 	return service.NewService("peers", service.Phases{Running: func(ctx context.Context) error {
 		var misdirected, stale <-chan struct{}
 		if a.pushClient != nil {

@@ -161,10 +161,10 @@ func TestCollisionsAcrossDistributors(t *testing.T) {
 		}
 	}
 
-	require.NoError(t, b.distributor.CheckStreams())
+	require.NoError(t, b.distributor.CheckEvents("merged streams"))
 	a.writeInflux(http.StatusNoContent, "", fmt.Sprint("a.b f=1 ", start.UnixNano()))
 	b.writeInflux(http.StatusNoContent, "", "other f=1\na-b f=1")
-	require.Error(t, b.distributor.CheckStreams())
+	require.Error(t, b.distributor.CheckEvents("merged streams"))
 	require.Contains(t, b.log.String(), "a_b_f")
 }
 
@@ -183,7 +183,7 @@ func TestRepetitionAfterRestartCausesAWarning(t *testing.T) {
 		require.Contains(t, p.sendEvent(t, n, "a", at.Add(1)), "unverified_retry")
 	}
 	require.NotContains(t, p.sendEvent(t, n, "a", newest.Add(time.Second)), "sample")
-	require.Error(t, n.distributor.CheckRetries())
+	require.Error(t, n.distributor.CheckEvents("unverified retries"))
 }
 
 func TestChangeOfStreamAfterRestartIsReported(t *testing.T) {
@@ -191,7 +191,7 @@ func TestChangeOfStreamAfterRestartIsReported(t *testing.T) {
 	for i, name := range []string{"a.b", "a.b", "a-b", "a-b"} {
 		n := startNode(t, testConfig(dir))
 		n.writeInflux(http.StatusNoContent, "", fmt.Sprint(name, " f=1 ", start.UnixNano()+int64(i)*1e9))
-		require.Equal(t, i == 2, n.distributor.CheckStreams() != nil, "start %d", i)
+		require.Equal(t, i == 2, n.distributor.CheckEvents("merged streams") != nil, "start %d", i)
 		n.stop()
 	}
 }
@@ -223,9 +223,9 @@ func TestRemoteWriteIsComparedAfterRestartAndFlush(t *testing.T) {
 		n.stop()
 		n = startNode(t, testConfig(dir))
 		n.push("/api/v1/push", "", "plain", 1, at)
-		require.NoError(t, n.distributor.CheckRetries())
+		require.NoError(t, n.distributor.CheckEvents("unverified retries"))
 		n.push("/api/v1/push", "", "converted", 1, at)
-		require.Error(t, n.distributor.CheckRetries())
+		require.Error(t, n.distributor.CheckEvents("unverified retries"))
 		require.Equal(t, http.StatusOK, n.do("POST", "/ingester/flush?wait=true", nil).status)
 	}
 }

@@ -49,6 +49,8 @@ func buildCompactor(a *App) (_ *service.Service, err error) {
 		return nil, err
 	}
 	a.backups = backup.NewMonitor(a.cfg.Backup, a.guardedBucket, a.now, a.reg)
+	a.watch("block repairs", a.compactor.CheckRepairs)
+	a.probe("backup", backup.CheckInterval, a.backups.Check)
 	return a.compactor.Service(), nil
 }
 

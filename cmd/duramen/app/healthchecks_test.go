@@ -1,9 +1,10 @@
 package app
 
 import (
+	"fmt"
 	"io"
-	"os"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/prometheus/prometheus/model/labels"
@@ -11,10 +12,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	alerts "github.com/duramendb/duramen/deploy/prometheus"
+	"github.com/duramendb/duramen/internal/health"
 )
 
-// TestEveryHealthCheckHasAnAlertAndIsDocumented also fails if an alert selects a check that does not exist.
-func TestEveryHealthCheckHasAnAlertAndIsDocumented(t *testing.T) {
+// TestEveryConditionHasACheckAndAnAlert also fails if an alert selects a check that does not exist.
+func TestEveryConditionHasACheckAndAnAlert(t *testing.T) {
 	a, err := New(testConfig(t.TempDir(), "-memberlist.join=localhost:1", writeCredentials(t),
 		"-memberlist.encryption-keys=AAAAAAAAAAAAAAAAAAAAAA=="), io.Discard)
 	require.NoError(t, err)
@@ -48,10 +50,47 @@ func TestEveryHealthCheckHasAnAlertAndIsDocumented(t *testing.T) {
 		}
 	}
 
-	docs, err := os.ReadFile("../../../docs/operations/monitoring.md")
-	require.NoError(t, err)
 	for _, c := range checks {
 		require.True(t, covered[c.Name], "no alert covers the check %q", c.Name)
-		require.Regexp(t, "(?m)^\\| [^|]*`"+c.Name+"`", string(docs), "docs/operations/monitoring.md lacks the check")
 	}
+	for _, c := range health.Conditions() {
+		used := slices.ContainsFunc(checks, func(check health.Check) bool { return check.Name == c.Name })
+		require.Equal(t, c.Name != "single node", used, "condition %q", c.Name)
+	}
+}
+
+// unguardedCheck runs the health check of a component, even if the component has not started.
+func (a *App) unguardedCheck(t *testing.T, name string) error {
+	for _, c := range a.components {
+		if i := slices.IndexFunc(c.checks, func(check health.Check) bool { return check.Name == name }); i >= 0 {
+			return c.checks[i].Run(t.Context())
+		}
+	}
+	require.FailNow(t, "no such check", name)
+	return nil
+}
+
+// healthReference generates docs/reference/health-checks.md.
+func healthReference() string {
+	var b strings.Builder
+	b.WriteString(`# Health checks
+
+<!-- Generated from internal/health/conditions.go. Run go generate ./cmd/duramen/app. -->
+
+Each process runs the checks of its roles. [Monitoring](../operations/monitoring.md#health-checks) explains the states.
+
+| Check | Warning | Failing | Alert |
+|---|---|---|---|
+`)
+	for _, c := range health.Conditions() {
+		if c.Alerts == nil {
+			c.Alerts = []string{"DuramenHealthCheckFailing"}
+		}
+		var links []string
+		for _, alert := range c.Alerts {
+			links = append(links, fmt.Sprintf("[%s](../operations/runbooks.md#%s)", alert, strings.ToLower(alert)))
+		}
+		fmt.Fprintf(&b, "| `%s` | %s | %s | %s |\n", c.Name, c.Warning, c.Failing, strings.Join(links, ", "))
+	}
+	return b.String()
 }

@@ -30,14 +30,14 @@ func TestInfluxCollisionWarnsWithoutRejecting(t *testing.T) {
 		} {
 			n.writeInflux(http.StatusBadRequest, c[2], c[3]+" 1") // A failed request leaves no history.
 			n.writeInflux(http.StatusNoContent, c[0], c[1])
-			require.NoError(t, n.distributor.CheckStreams(), c)
+			require.NoError(t, n.distributor.CheckEvents("merged streams"), c)
 			n.pass(time.Second)
 			n.writeInflux(http.StatusNoContent, c[2], c[3])
-			require.Error(t, n.distributor.CheckStreams(), c)
+			require.Error(t, n.distributor.CheckEvents("merged streams"), c)
 
 			n.pass(10 * time.Minute)
 			n.writeInflux(http.StatusNoContent, c[2], c[3])
-			require.NoError(t, n.distributor.CheckStreams(), "the source was renamed: %v", c)
+			require.NoError(t, n.distributor.CheckEvents("merged streams"), "the source was renamed: %v", c)
 		}
 		require.Contains(t, n.log.String(), "a_b_c")
 	}, "-limits.influx-db-label=")
@@ -56,7 +56,7 @@ func TestInfluxDatabasesAreDistinctSeries(t *testing.T) {
 		for query, selector := range selectors {
 			require.Equal(t, fmt.Sprint(len(query)), n.value(`m{exported_db_org="tag",`+selector+"}"), query)
 		}
-		require.NoError(t, n.distributor.CheckStreams())
+		require.NoError(t, n.distributor.CheckEvents("merged streams"))
 	})
 }
 
@@ -85,7 +85,7 @@ func TestInfluxLimitsKeepStreamsApart(t *testing.T) {
 		} {
 			require.Equal(t, fmt.Sprint(i+1), n.value(selector), selector)
 		}
-		require.NoError(t, n.distributor.CheckStreams())
+		require.NoError(t, n.distributor.CheckEvents("merged streams"))
 	}, "-limits.influx-utf8-names")
 }
 

@@ -2,7 +2,6 @@ package app
 
 import (
 	"cmp"
-	"context"
 	"os"
 	"strings"
 
@@ -55,10 +54,9 @@ func buildReservation(a *App) (_ *service.Service, err error) {
 	if a.reservation, err = membership.NewReservation(a.dataDir, a.guardedBucket, a.logger("membership")); err != nil {
 		return nil, err
 	}
+	a.watch("single node", a.reservation.Check)
 	return service.NewService("single node", service.Phases{Running: a.reservation.Run}), nil
 }
-
-func (a *App) checkReservation(context.Context) error { return a.reservation.Check() }
 
 // localIngester implements rpc.Self.
 type localIngester struct {
@@ -81,7 +79,6 @@ func (l localIngester) CheckWrite(epoch uint64) error {
 // buildSharedBucket builds the service that detects that this member uses a copy of the cluster's bucket.
 func buildSharedBucket(a *App) (*service.Service, error) {
 	a.sharedBucket = &membership.SharedBucketCheck{Bucket: a.guardedBucket, Node: a.ring, Since: a.now()}
+	a.watch("shared bucket", a.sharedBucket.Problem)
 	return service.NewService("shared bucket", service.Phases{Running: a.sharedBucket.Run}), nil
 }
-
-func (a *App) checkSharedBucket(context.Context) error { return a.sharedBucket.Problem() }

@@ -70,11 +70,9 @@ func buildMemoryPlan(a *App) (*service.Service, error) {
 		a.pressure.Usage = a.host.MemoryUsage
 	}
 	a.memory.Log(a.logger("memory"))
+	a.watch("memory", func() error { return health.AsWarning(a.memory.Check()) })
 	return nil, nil
 }
-
-// checkMemoryPlan is a health check that warns if the budgets do not fit into the memory limit.
-func (a *App) checkMemoryPlan(context.Context) error { return health.AsWarning(a.memory.Check()) }
 
 // checkMemoryPressure is a health check that warns while the process rejects work to stay within its memory limit.
 // It does not fail, because a restart would need more memory and would lose the caches.
@@ -94,10 +92,9 @@ func buildAccounts(a *App) (*service.Service, error) {
 		DefaultLimit: a.memory.TenantBytes(),
 		Limit:        func(id string) int64 { return a.limits.For(id).MaxMemoryBytes },
 	}, a.logger("memory"), a.reg)
+	a.watch("tenant memory", func() error { return health.AsWarning(a.accounts.Check()) })
 	return nil, nil
 }
-
-func (a *App) checkAccounts(context.Context) error { return health.AsWarning(a.accounts.Check()) }
 
 // SetGoMemoryLimit sets the soft limit of the Go runtime according to the memory plan. It is not
 // part of New, because it affects the whole process. It must be called before Run.

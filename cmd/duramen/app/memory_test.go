@@ -75,7 +75,7 @@ func TestOvercommittedMemoryIsReported(t *testing.T) {
 
 	a, err := New(cmd.Config, &log)
 	require.NoError(t, err)
-	require.Equal(t, health.Warning, health.StateOf(a.checkMemoryPlan(t.Context())))
+	require.Equal(t, health.Warning, health.StateOf(a.unguardedCheck(t, "memory")))
 	require.NoError(t, a.close())
 	require.Contains(t, log.String(), want)
 }

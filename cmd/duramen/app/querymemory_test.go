@@ -104,7 +104,7 @@ func TestRequestsAreBoundedByTheAccount(t *testing.T) {
 			}
 		})
 	}
-	require.ErrorContains(t, n.checkAccounts(t.Context()), "denied memory")
+	require.ErrorContains(t, n.unguardedCheck(t, "tenant memory"), "denied memory")
 }
 
 func TestTenantListShowsTheAccount(t *testing.T) {

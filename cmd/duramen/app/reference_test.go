@@ -16,11 +16,12 @@ import (
 )
 
 // update makes TestReferencesAreFresh rewrite the generated references. go generate sets it.
-var update = flag.Bool("update", false, "regenerate docs/reference/configuration.md and docs/reference/metrics.md")
+var update = flag.Bool("update", false, "regenerate the pages in docs/reference")
 
 func TestReferencesAreFresh(t *testing.T) {
 	for file, want := range map[string]string{
 		"configuration.md": configurationReference(t), "metrics.md": metricsReference(t),
+		"health-checks.md": healthReference(),
 	} {
 		file = "../../../docs/reference/" + file
 		if *update {

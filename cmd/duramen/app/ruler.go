@@ -51,6 +51,11 @@ func buildRuler(a *App) (_ *service.Service, err error) {
 		return nil, err
 	}
 	rulercluster.HandleRuler(a.members, a.ruler, a.ruleStore.IsLost)
+
+	a.watch("rule groups", a.ruler.CheckGroups)
+	a.watch("stopped rules", a.ruler.CheckStoppedRules)
+	a.watch("stored rules", a.ruleStore.CheckLost)
+	a.probe("alertmanager", 0, a.notifier.HealthCheck())
 	return a.ruler.Service(), nil
 }
 

@@ -1,7 +1,6 @@
 package app
 
 import (
-	"context"
 	"fmt"
 	"net/http"
 	"path/filepath"
@@ -61,11 +60,8 @@ func buildRules(a *App) (*service.Service, error) {
 	a.rules = rulestore.Join(sources...)
 	a.rulesAPI = rulesapi.New(a.rules, a.rulerCluster.State, a.alertmanagers,
 		a.cfg.Ruler.Evaluation.EvaluationInterval, parser, a.accounts)
+	a.watch("rules", a.ruleFiles.Check)
 	return fileWatcher, nil
-}
-
-func (a *App) checkRules(context.Context) error {
-	return a.ruleFiles.Check()
 }
 
 func buildNotifier(a *App) (_ *service.Service, err error) {

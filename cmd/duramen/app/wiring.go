@@ -44,16 +44,13 @@ import (
 )
 
 // component defines one part of the process, such as the ingester or the HTTP server: its name,
-// whether it is needed, how to build it and how to check its health.
+// whether it is needed, and how to build it.
 type component struct {
 	name    string
 	enabled bool
 	// build creates the component and stores it in the App, without starting it. It returns a nil
-	// service if the component has no background work.
+	// service if the component has no background work. It passes the health checks to App.watch.
 	build func(a *App) (*service.Service, error)
-	// check is the health check that has the name of the component, or nil. healthChecks adds
-	// further checks.
-	check func(a *App, ctx context.Context) error
 }
 
 // wiring returns the components that the configured roles need, in start order. They stop in
@@ -78,50 +75,50 @@ func wiring(cfg Config) []component {
 	)
 
 	all := []component{
-		{"data directory", true, buildDataDir, nil},
-		{"memory", true, buildMemoryPlan, (*App).checkMemoryPlan},
-		{"clock", true, buildClock, (*App).checkClock},
-		{"credentials", true, buildGuard, (*App).checkCredentials},
-		{"token uses", cfg.Auth.Enabled(), buildTokenUses, nil},
-		{"limits", true, buildLimits, (*App).checkLimits},
-		{"tenant memory", true, buildAccounts, (*App).checkAccounts},
-		{"http server", true, buildHTTP, nil},
-		{"health", true, buildHealth, nil},
-		{"tracing", true, buildTracing, nil},
-		{"bucket", cfg.usesBucket(), buildBucket, (*App).checkBucket},
-		{"manifests", cfg.usesBucket(), buildManifests, (*App).checkManifests},
-		{"single node", !clustered, buildReservation, (*App).checkReservation},
-		{"disk", clustered && ingests, buildDisk, nil},
-		{"ring", clustered, buildRing, (*App).checkRing},
-		{componentFormat, true, buildFormatUpgrade, nil},
-		{"peers", clustered, buildPeers, (*App).checkPeers},
-		{"shared bucket", clustered && cfg.usesBucket(), buildSharedBucket, (*App).checkSharedBucket},
-		{"reconciler", compacts, buildReconciler, nil},
-		{"ingester", ingests, buildIngester, (*App).checkIngester},
-		{"ha voter", ingests, buildHAVoter, nil},
-		{"compactor", compacts, buildCompactor, nil},
-		{"store", cfg.readsBlocks(), buildStore, nil},
-		{"store-gateways", queries && !cfg.readsBlocks(), buildStoreGatewayClient, nil},
-		{"fan-out", clustered && queries, buildFanout, nil},
-		{"metric usage", queries, buildMetricUsage, (*App).checkMetricUsage},
-		{"querier", queries, buildQuerier, nil},
-		{"replicator", clustered && distributes, buildReplicator, nil},
-		{"ha pairs", distributes, buildHAAuditor, (*App).checkHAPairs},
-		{"distributor", distributes, buildDistributor, nil},
-		{"rules", queries, buildRules, (*App).checkRules},
-		{"built-in alertmanager", rules, buildAlertmanager, (*App).checkAlertmanager},
-		{"notifier", queries, buildNotifier, nil},
-		{"recent metrics", (rules || clustered) && cfg.evaluatesBundledAlerts(), buildRecentMetrics, nil},
-		{"ruler", rules, buildRuler, nil},
-		{"pushgateway", rules, buildPushgateway, nil},
-		{"store gateway", gateway, buildStoreGatewayServer, nil},
-		{"grpc server", clustered, buildGRPC, nil},
-		{"membership", clustered, buildMembership, nil},
-		{"ingester membership", clustered && ingests, buildIngesterMembership, nil},
-		{"notification drain", clustered && rules, buildNotificationDrain, nil},
-		{"peer manifests", clustered && (ingests || queries || compacts), buildPeerManifests, nil},
-		{"usage series", rules && cfg.OwnMetrics.Enabled, buildUsageRecorder, nil},
-		{"own metrics", cfg.selfMonitoring(), buildSelfMonitoring, nil},
+		{"data directory", true, buildDataDir},
+		{"memory", true, buildMemoryPlan},
+		{"clock", true, buildClock},
+		{"credentials", true, buildGuard},
+		{"token uses", cfg.Auth.Enabled(), buildTokenUses},
+		{"limits", true, buildLimits},
+		{"tenant memory", true, buildAccounts},
+		{"http server", true, buildHTTP},
+		{"health", true, buildHealth},
+		{"tracing", true, buildTracing},
+		{"bucket", cfg.usesBucket(), buildBucket},
+		{"manifests", cfg.usesBucket(), buildManifests},
+		{"single node", !clustered, buildReservation},
+		{"disk", clustered && ingests, buildDisk},
+		{"ring", clustered, buildRing},
+		{componentFormat, true, buildFormatUpgrade},
+		{"peers", clustered, buildPeers},
+		{"shared bucket", clustered && cfg.usesBucket(), buildSharedBucket},
+		{"reconciler", compacts, buildReconciler},
+		{"ingester", ingests, buildIngester},
+		{"ha voter", ingests, buildHAVoter},
+		{"compactor", compacts, buildCompactor},
+		{"store", cfg.readsBlocks(), buildStore},
+		{"store-gateways", queries && !cfg.readsBlocks(), buildStoreGatewayClient},
+		{"fan-out", clustered && queries, buildFanout},
+		{"metric usage", queries, buildMetricUsage},
+		{"querier", queries, buildQuerier},
+		{"replicator", clustered && distributes, buildReplicator},
+		{"ha pairs", distributes, buildHAAuditor},
+		{"distributor", distributes, buildDistributor},
+		{"rules", queries, buildRules},
+		{"built-in alertmanager", rules, buildAlertmanager},
+		{"notifier", queries, buildNotifier},
+		{"recent metrics", (rules || clustered) && cfg.evaluatesBundledAlerts(), buildRecentMetrics},
+		{"ruler", rules, buildRuler},
+		{"pushgateway", rules, buildPushgateway},
+		{"store gateway", gateway, buildStoreGatewayServer},
+		{"grpc server", clustered, buildGRPC},
+		{"membership", clustered, buildMembership},
+		{"ingester membership", clustered && ingests, buildIngesterMembership},
+		{"notification drain", clustered && rules, buildNotificationDrain},
+		{"peer manifests", clustered && (ingests || queries || compacts), buildPeerManifests},
+		{"usage series", rules && cfg.OwnMetrics.Enabled, buildUsageRecorder},
+		{"own metrics", cfg.selfMonitoring(), buildSelfMonitoring},
 	}
 	return slices.DeleteFunc(all, func(c component) bool { return !c.enabled })
 }
@@ -143,6 +140,7 @@ func buildDataDir(a *App) (_ *service.Service, err error) {
 func buildManifests(a *App) (*service.Service, error) {
 	opts := manifest.OwnerOptions{CacheBytes: a.memory.Bytes(memory.Manifests), ClockCheck: a.clock.Check}
 	a.manifests = manifest.NewOwnerWithOptions(opts, a.guardedBucket, a.now, a.logger("manifest"), a.reg)
+	a.watch("manifests", a.manifests.Check)
 	return nil, nil
 }
 
@@ -192,6 +190,7 @@ func buildLimits(a *App) (_ *service.Service, err error) {
 	if a.cfg.Auth.Enabled() && a.cfg.hasRole(roleIngester) {
 		a.limits.ExpectSeriesLimit()
 	}
+	a.probe("limits", 0, a.limits.Check)
 	return a.limits.Service(), nil
 }
 
@@ -224,6 +223,16 @@ func buildIngester(a *App) (_ *service.Service, err error) {
 	if a.reservation != nil {
 		a.reservation.Ingester = a.ingester
 	}
+
+	a.probe(admin.CheckIngester, 0, a.ingester.Check)
+	a.watch(admin.CheckDiskSpace, a.ingester.CheckSpace)
+	a.watch("local blocks", a.ingester.CheckBlocks)
+	a.watch("metric metadata", a.ingester.CheckMetadata)
+	a.watch("series writers", a.ingester.CheckWriters)
+	a.watch("stream files", a.ingester.CheckStreamFiles)
+	if a.ring != nil { // On a single node, the distributor's check covers the ingester.
+		a.watch(admin.CheckIngesterWrites, a.ingester.CheckWrites)
+	}
 	return a.ingester.Service(), nil
 }
 
@@ -236,6 +245,7 @@ func buildHAVoter(a *App) (*service.Service, error) {
 func buildHAAuditor(a *App) (*service.Service, error) {
 	a.haAuditor = haaudit.New(haaudit.ProbeIngesters(a.members), a.limits, a.accounts, a.logger("ha"), a.reg)
 	hapair.HandleLosses(a.members, a.haAuditor.Losses)
+	a.watch("ha pairs", a.haAuditor.Check)
 	return service.NewService("ha pairs", service.Phases{Running: a.haAuditor.Run}), nil
 }
 
@@ -293,6 +303,7 @@ func (a *App) recentData() recentSource {
 func buildMetricUsage(a *App) (*service.Service, error) {
 	a.usage = metricusage.New(a.guardedBucket, a.manifests, a.recentData(), a.memory.Bytes(memory.MetricUsage),
 		a.now, a.logger("querier"), a.reg)
+	a.watch("metric usage", a.usage.Check)
 	return a.usage.Service(), nil
 }
 
@@ -361,6 +372,12 @@ func buildDistributor(a *App) (_ *service.Service, err error) {
 		return nil, err
 	}
 	rulercluster.HandleWriteStatus(a.members, a.distributor.WriteStatus)
+
+	a.watch(admin.CheckWrites, a.distributor.CheckWrites)
+	a.watch("write parameters", a.parameters.Check)
+	for _, condition := range []string{"merged streams", "unverified retries", "tenant limits"} {
+		a.watch(condition, func() error { return a.distributor.CheckEvents(condition) })
+	}
 	return service.NewService("distributor", service.Phases{Running: a.watchReadiness}), nil
 }
 
@@ -393,6 +410,7 @@ func buildClock(a *App) (*service.Service, error) {
 	log := a.logger("clock")
 	a.clock = wallclock.New(a.dataDir.ClockHistory(), a.now(), built, log, a.reg)
 	run := func(ctx context.Context) error { return a.dataDir.RecordClock(ctx, a.clock, a.now, log) }
+	a.watch("clock", func() error { return a.clock.Check(a.now()) })
 	return service.NewService("clock", service.Phases{Running: run}), nil
 }
 
