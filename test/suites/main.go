@@ -9,6 +9,7 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
@@ -36,6 +37,7 @@ func run() error {
 		seed    = flag.Uint64("seed", fixedSeeds, "Seed of the randomized tests, to repeat or resume a run.")
 		results = flag.String("results", "", "Directory of results and logs. The default is in the user's cache.")
 		status  = flag.Bool("status", false, "Print the stored results of this commit, and run nothing.")
+		list    = flag.Bool("list", false, "Print the names of the suites as a JSON array, and run nothing.")
 	)
 	flag.Parse()
 	if flag.NArg() > 0 {
@@ -45,6 +47,13 @@ func run() error {
 	suites, err := selectSuites(table(*explore), *only)
 	if err != nil {
 		return err
+	}
+	if *list {
+		var names []string
+		for _, s := range suites {
+			names = append(names, s.name)
+		}
+		return json.NewEncoder(os.Stdout).Encode(names)
 	}
 	if *explore && *seed == fixedSeeds {
 		*seed = 1 + rand.Uint64N(math.MaxUint32)
