@@ -54,6 +54,25 @@ func TestManifestBackoffDoesNotDelayOtherTenants(t *testing.T) {
 	})
 }
 
+func TestOpeningTenantStartsNoRoundForOthers(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		f := newStoppedFixture(t)
+		f.start()
+		open := func(id string) {
+			b := new(batch).floats(named("x"), 1, ms(f.clock.now()))
+			require.NoError(t, f.Push(t.Context(), id, &b.Batch, &ingesterapi.PushResult{}))
+			synctest.Wait()
+		}
+		open("first")
+		requests := &f.tenants.get("first").shipRequests
+		requests.Store(1) // As during an upload, each round now only adds to the count.
+		for n := range 3 {
+			open(strconv.Itoa(n))
+		}
+		require.EqualValues(t, 1, requests.Swap(0))
+	})
+}
+
 func TestFlushIgnoresBlocksCreatedDuringItsUpload(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		f, allowAdd := newStoppedFixture(t), make(chan struct{})
