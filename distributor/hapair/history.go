@@ -151,8 +151,14 @@ func (h history) shrink(floor int64) history {
 	}
 	for len(h.Terms) > maxTerms || bytes > maxHistoryBytes {
 		bytes -= len(h.Terms[0].Replica)
-		h.Floor, h.Terms = max(h.Floor, h.Terms[0].Until+gap-1), h.Terms[1:]
+		h = h.withoutOldestTerm()
 	}
+	return h
+}
+
+// withoutOldestTerm forgets a term. The floor prevents another lease of its time.
+func (h history) withoutOldestTerm() history {
+	h.Floor, h.Terms = max(h.Floor, h.Terms[0].Until+gap-1), h.Terms[1:]
 	return h
 }
 

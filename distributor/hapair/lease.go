@@ -44,8 +44,9 @@ const (
 	maxChanges = 32
 	// maxHistoryBytes limits the total length of these names. Names of up to 64 bytes never reach it.
 	maxHistoryBytes = maxTerms * 64
-	// maxTermsBytes is the memory of the longest list of terms.
-	maxTermsBytes = 2*maxTerms*32 + maxHistoryBytes
+	// reservedTermsBytes is charged for the terms of every pair, so that a failover never needs more memory. It
+	// holds 16 terms with usual names. Reserving the longest history would leave room for too few pairs.
+	reservedTermsBytes = 2 << 10
 	// MaxNameBytes limits the length of cluster and replica names, which voters keep in memory.
 	MaxNameBytes = 512
 )
@@ -58,6 +59,16 @@ type term struct {
 	Replica string `json:"replica"`
 	From    int64  `json:"from"`
 	Until   int64  `json:"until"`
+}
+
+// termsBytes returns the memory that is charged for a list of terms.
+func termsBytes(terms []term) int64 {
+	const bytesPerTerm = 2 * 32 // A slice may have twice the capacity that it needs.
+	bytes := 0
+	for _, t := range terms {
+		bytes += bytesPerTerm + len(t.Replica)
+	}
+	return int64(max(bytes, reservedTermsBytes))
 }
 
 // claim requests a lease that covers the samples of a replica.

@@ -199,9 +199,14 @@ func (t *Tracker) decideCached(tenantID string, batches []Batch, now time.Time) 
 	return changed, err
 }
 
-// pairBytes returns the most memory that a trackedPair can hold. A known pair therefore never needs more.
-func pairBytes(cluster string, voters int) int64 {
-	return int64(1<<10 + len(cluster) + maxClaimants*(MaxNameBytes+maxRuns*16) + voters*maxTermsBytes)
+// bytes returns the memory of a pair. Only long histories make it grow, and the voters have charged those already,
+// so a known pair is never denied memory.
+func (p *trackedPair) bytes(cluster string) int64 {
+	bytes := int64(1<<10 + len(cluster) + maxClaimants*(MaxNameBytes+maxRuns*16))
+	for i := range p.voters {
+		bytes += termsBytes(p.voters[i].vote.Terms)
+	}
+	return bytes + int64(max(0, usualVoters-len(p.voters))*reservedTermsBytes)
 }
 
 // startClaim sends a claim in the background, unless a recent claim covers it. The caller must hold t.mu.
@@ -257,7 +262,7 @@ func (t *Tracker) pair(tenantID, cluster string, maxClusters int, now time.Time)
 			return nil, nil
 		}
 		p = &trackedPair{changed: make(chan struct{}), charge: t.accounts.NewCharge(tenantID, memaccount.HAPairs)}
-		if err := p.charge.Grow(pairBytes(cluster, usualVoters)); err != nil {
+		if err := p.charge.Grow(p.bytes(cluster)); err != nil {
 			return nil, err
 		}
 		if len(t.tenants) == 0 {
@@ -312,7 +317,6 @@ func (t *Tracker) broadcast(p *trackedPair, c claim) (responses []vote, quorum i
 	}
 	t.mu.Lock()
 	p.setVoters(ids, quorum)
-	p.charge.Force(pairBytes(c.Cluster, len(ids)))
 	t.mu.Unlock()
 
 	var calls sync.WaitGroup
@@ -331,6 +335,7 @@ func (t *Tracker) broadcast(p *trackedPair, c claim) (responses []vote, quorum i
 				responses = append(responses, v)
 			}
 			p.record(m.ID, v, err, time.Now())
+			p.charge.Force(p.bytes(c.Cluster))
 			close(p.changed)
 			p.changed = make(chan struct{})
 		})

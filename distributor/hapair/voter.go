@@ -26,9 +26,9 @@ const (
 	// floorRetention is how long a tenant without pairs is kept for the sake of its floor.
 	floorRetention = 24 * time.Hour
 	// voterTenantBytes and voterPairBytes are charged to the tenant's account, the latter together with
-	// the cluster name. A pair is charged for a full history, so that a failover never needs more memory.
+	// the cluster name and the terms.
 	voterTenantBytes = 2 << 10
-	voterPairBytes   = 1<<10 + maxTermsBytes
+	voterPairBytes   = 1 << 10
 
 	// A pair is flapping if it had flappingChanges leaders within flappingWindow. A rolling update of
 	// a pair causes at most two changes.
@@ -162,23 +162,24 @@ func (v *Voter) claim(c claim) (vote, error) {
 	}
 	defer t.mu.Unlock()
 	old, known := t.Pairs[c.Cluster]
+	others := t.charge.Bytes() - t.pairBytes(c.Cluster)
+	defer func() { t.charge.Force(others + t.pairBytes(c.Cluster)) }()
 	if !known {
 		if len(t.Pairs) >= maxClusters {
 			return vote{TooManyClusters: true}, nil
 		}
-		charged := t.charge.Bytes()
-		if err := t.charge.Grow(int64(voterPairBytes + len(c.Cluster))); err != nil {
+		if err := t.charge.Grow(historyBytes(c.Cluster, old)); err != nil {
 			return vote{}, err
 		}
-		defer func() {
-			if _, added := t.Pairs[c.Cluster]; !added {
-				t.charge.Force(charged)
-			}
-		}()
 		old.Floor = t.Floor
 	}
 
 	h := old.apply(c, now, floor, timeout)
+	if t.charge.Resize(others+historyBytes(c.Cluster, h)) != nil {
+		for termsBytes(h.Terms) > termsBytes(old.Terms) {
+			h = h.withoutOldestTerm()
+		}
+	}
 	before, after := old.last(), h.last()
 	switch {
 	case slices.Equal(h.Terms, old.Terms):
@@ -256,11 +257,23 @@ func (v *Voter) lockTenant(id string) (*voterTenant, error) {
 
 // chargeRecord sets the charge to the size of the record. The caller must hold t.mu.
 func (t *voterTenant) chargeRecord() {
-	bytes := voterTenantBytes
-	for cluster := range t.Pairs {
-		bytes += voterPairBytes + len(cluster)
+	bytes := int64(voterTenantBytes)
+	for cluster, h := range t.Pairs {
+		bytes += historyBytes(cluster, h)
 	}
-	t.charge.Force(int64(bytes))
+	t.charge.Force(bytes)
+}
+
+// pairBytes returns the charge for a pair, or 0 if the pair is unknown. The caller must hold t.mu.
+func (t *voterTenant) pairBytes(cluster string) int64 {
+	if h, known := t.Pairs[cluster]; known {
+		return historyBytes(cluster, h)
+	}
+	return 0
+}
+
+func historyBytes(cluster string, h history) int64 {
+	return voterPairBytes + int64(len(cluster)) + termsBytes(h.Terms)
 }
 
 // savePair saves the history of one pair and then stores it in t. It normally writes only that pair,

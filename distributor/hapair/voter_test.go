@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/memaccount"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // testVoter is the voter of a single node, with a clock that the test advances.
@@ -283,4 +284,35 @@ func TestVoterChargesPairs(t *testing.T) {
 	require.ErrorIs(t, add(simTenant), memaccount.ErrExhausted)
 	require.NoError(t, add("other"))
 	require.Len(t, v.claimAfter(time.Minute, "known", "b").Terms, 2, "a failover needs no new record")
+}
+
+func TestVoterKeepsLongHistoryOnlyWithMemory(t *testing.T) {
+	v := newTestVoter(t, newMemoryStore())
+	failOver := func(times int) (last vote) {
+		for i := range times {
+			last = v.claimAfter(simTimeout, "c", fmt.Sprint("replica-", i))
+			require.Equal(t, fmt.Sprint("replica-", i), last.leader())
+		}
+		return last
+	}
+	charged := func() int64 { return v.accounts.Usage(simTenant)[memaccount.HAPairs.String()] }
+	failOver(1)
+	usual := charged()
+
+	release := exhaust(v.accounts)
+	short := failOver(maxTerms)
+	require.Less(t, len(short.Terms), maxTerms/2)
+	require.Equal(t, short.Terms[0].From-1, short.Floor, "forgotten time must not be leased again")
+	require.Equal(t, usual, charged())
+
+	release()
+	require.Len(t, failOver(maxTerms).Terms, maxTerms)
+	require.Greater(t, charged(), usual)
+}
+
+// A process with 1 GiB has a budget for state of about 36 MiB, of which one tenant gets seven eighths.
+func TestDefaultNumberOfPairsFitsSmallProcess(t *testing.T) {
+	const cluster = "a-usual-cluster-name"
+	perPair := historyBytes(cluster, history{}) + new(trackedPair).bytes(cluster)
+	require.Less(t, perPair*int64(tenant.DefaultValues().MaxHAClusters), int64(31<<20))
 }
