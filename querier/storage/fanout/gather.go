@@ -90,9 +90,11 @@ type gathered[T any] struct {
 }
 
 // gatherWithRetry sends a request to the ingesters of a quorum of zones. If too few zones respond,
-// it retries for up to Fanout.QuorumWait.
+// it retries for up to Fanout.QuorumWait. The wait starts after the first attempt, which can take
+// longer than that to detect silent ingesters.
 func gatherWithRetry[T any](ctx context.Context, f *Fanout, q request[T]) (gathered[T], error) {
-	until, backoff := time.Now().Add(f.QuorumWait), minBackoff
+	var until time.Time
+	backoff := minBackoff
 	for {
 		got, err := gather(ctx, f, f.rings.Ring(), q)
 		var quorumErr *quorumError
@@ -111,6 +113,9 @@ func gatherWithRetry[T any](ctx context.Context, f *Fanout, q request[T]) (gathe
 			if got, err = gatherUnverified(ctx, f, q, err); !errors.As(err, &quorumErr) {
 				return got, err
 			}
+		}
+		if until.IsZero() {
+			until = time.Now().Add(f.QuorumWait)
 		}
 		if !time.Now().Before(until) {
 			return got, err

@@ -186,3 +186,15 @@ func TestSelectIsSkippedIfNoIngesterHasSamples(t *testing.T) {
 		require.Equal(t, 5, w.callsDuring(query), "one ingester of the quorum has a new sample")
 	})
 }
+
+// The time that it takes to detect silent ingesters must not use up the wait for their return.
+func TestQueryWaitsForQuorumAfterSilence(t *testing.T) {
+	withCluster(t, 3, 3, 1, func(_ *testing.T, w *cluster, began int64) {
+		for _, id := range []string{"a0", "b0"} {
+			w.setFault(id, hangs)
+			time.AfterFunc(silenceTimeout, func() { w.setFault(id, refuses) }) // until the client has reconnected
+		}
+		time.AfterFunc(silenceTimeout+w.fanout.QuorumWait/2, func() { w.setFault("b0", healthy) })
+		w.requireExactWithoutRetry(began)
+	})
+}
