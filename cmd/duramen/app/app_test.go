@@ -26,7 +26,19 @@ import (
 	"github.com/duramendb/duramen/test/poll"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { goleak.VerifyTestMain(afterProbes{m}) }
+
+// afterProbes runs the tests, and then lets memberlist finish its probes. Its Shutdown does not
+// interrupt a probe, which lasts up to 8 seconds.
+type afterProbes struct{ *testing.M }
+
+func (m afterProbes) Run() int {
+	code := m.M.Run()
+	for deadline := time.Now().Add(10 * time.Second); goleak.Find() != nil && time.Now().Before(deadline); {
+		time.Sleep(100 * time.Millisecond)
+	}
+	return code
+}
 
 // node is a running App with its own HTTP port and client.
 type node struct {
