@@ -16,44 +16,44 @@ import (
 )
 
 // buildAlertmanager builds the built-in Alertmanager. It stops after the notifier, which passes alerts to it.
-func buildAlertmanager(a *App) (_ *service.Service, err error) {
+func (ru *rulerRole) buildAlertmanager() (_ *service.Service, err error) {
 	opts := alertmanager.Options{
-		Self:        a.members.Self(),
-		Dir:         filepath.Join(a.dataDir.Path(), "alertmanager"),
-		LocalOnly:   a.cfg.localOnly(),
-		ExternalURL: func() string { return a.notifier.ExternalURL() },
-		Now:         a.now,
-		ClockCheck:  a.clock.Check,
+		Self:        ru.members.Self(),
+		Dir:         filepath.Join(ru.dataDir.Path(), "alertmanager"),
+		LocalOnly:   ru.cfg.localOnly(),
+		ExternalURL: func() string { return ru.notifier.ExternalURL() },
+		Now:         ru.now,
+		ClockCheck:  ru.clock.Check,
 		Send:        delivery.Send,
-		Accounts:    a.accounts,
+		Accounts:    ru.accounts,
 	}
-	if a.host.Notify != nil {
-		opts.Send = a.host.Notify
+	if ru.host.Notify != nil {
+		opts.Send = ru.host.Notify
 	}
-	a.alertmanager, err = alertmanager.New(a.cfg.Ruler.Alertmanager, opts, a.guardedBucket,
-		amcluster.New(a.members), a.limits, a.logger("alertmanager"), a.reg)
+	ru.alertmanager, err = alertmanager.New(ru.cfg.Ruler.Alertmanager, opts, ru.guardedBucket,
+		amcluster.New(ru.members), ru.limits, ru.logger("alertmanager"), ru.reg)
 	if err != nil {
 		return nil, err
 	}
-	a.watch("built-in alertmanager", a.alertmanager.Check)
-	return a.alertmanager.Service(), nil
+	ru.watch("built-in alertmanager", ru.alertmanager.Check)
+	return ru.alertmanager.Service(), nil
 }
 
 // buildNotificationDrain builds the service that finishes the running deliveries before the ruler leaves the ring.
-func buildNotificationDrain(a *App) (*service.Service, error) {
+func (ru *rulerRole) buildNotificationDrain() (*service.Service, error) {
 	return service.NewService("notification drain", service.Phases{Stopping: func(error) error {
-		a.alertmanager.Drain()
+		ru.alertmanager.Drain()
 		return nil
 	}}), nil
 }
 
 // connectAlertmanager lets the HTTP routes and the notifier reach the replicas of the built-in Alertmanager.
-func (a *App) connectAlertmanager() {
-	cluster := amcluster.New(a.members)
-	a.alertmanagerClient = &amapi.Client{Forward: cluster.Forward, IsLocal: a.isLocalClient, Accounts: a.accounts}
-	if a.alertmanager != nil {
-		cluster.Serve(a.alertmanager, amapi.New(a.alertmanager, a.notifier), a.accounts)
-		a.notifier.UseBuiltIn(a.alertmanagerClient.PostRuleAlerts)
+func (ru *rulerRole) connectAlertmanager() {
+	cluster := amcluster.New(ru.members)
+	ru.alertmanagerClient = &amapi.Client{Forward: cluster.Forward, IsLocal: ru.isLocalClient, Accounts: ru.accounts}
+	if ru.alertmanager != nil {
+		cluster.Serve(ru.alertmanager, amapi.New(ru.alertmanager, ru.notifier), ru.accounts)
+		ru.notifier.UseBuiltIn(ru.alertmanagerClient.PostRuleAlerts)
 	}
 }
 
@@ -66,29 +66,29 @@ func (c *Config) localOnly() bool {
 
 // isLocalClient reports whether a client may add receivers at private addresses. A proxy can forward a request
 // without adding a header. However, it usually runs as another user, and older versions of nginx use HTTP/1.0.
-func (a *App) isLocalClient(r *http.Request) bool {
-	if !a.cfg.localOnly() || !httpserver.IsDirectLoopback(r) || !r.ProtoAtLeast(1, 1) {
+func (ru *rulerRole) isLocalClient(r *http.Request) bool {
+	if !ru.cfg.localOnly() || !httpserver.IsDirectLoopback(r) || !r.ProtoAtLeast(1, 1) {
 		return false
 	}
 	uid, err := httpserver.ClientUser(r)
 	if errors.Is(err, errors.ErrUnsupported) {
 		return true
 	} else if err != nil {
-		a.logger("alertmanager").Debug("treating a loopback client as remote", "err", err)
+		ru.logger("alertmanager").Debug("treating a loopback client as remote", "err", err)
 		return false
 	}
 	return uid == os.Geteuid()
 }
 
 // alertmanagerRoutes returns the routes of the built-in Alertmanager, for a querier or ruler.
-func (a *App) alertmanagerRoutes() []route {
-	read := a.needs(auth.Read)
-	rules := a.needs(auth.Rules) // A configuration contains secrets, so reading it also needs this permission.
+func (ru *rulerRole) alertmanagerRoutes() []route {
+	read := ru.needs(auth.Read)
+	rules := ru.needs(auth.Rules) // A configuration contains secrets, so reading it also needs this permission.
 	readOr := func(change auth.Permission) httpserver.Middleware {
-		return a.guard.Enforce(auth.Policy{Needs: auth.Read, NeedsToChange: change})
+		return ru.guard.Enforce(auth.Policy{Needs: auth.Read, NeedsToChange: change})
 	}
 	forward := func(methods, path string, access httpserver.Middleware) route {
-		return newRoute(methods, path, access, a.alertmanagerClient.Handler(path))
+		return newRoute(methods, path, access, ru.alertmanagerClient.Handler(path))
 	}
 	return []route{
 		forward("GET POST DELETE", amapi.ConfigPath, rules).WithBodyLimit(amapi.MaxBodyBytes),

@@ -12,7 +12,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"runtime"
 	"slices"
 	"sync/atomic"
@@ -22,172 +21,63 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/duramendb/duramen/admin"
-	"github.com/duramendb/duramen/admin/usageseries"
-	"github.com/duramendb/duramen/chunkstore/backup"
-	"github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/chunkstore/bucket/backend"
-	"github.com/duramendb/duramen/chunkstore/bucket/identity"
-	"github.com/duramendb/duramen/chunkstore/bucketstore"
-	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/chunkstore/reader"
-	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
-	"github.com/duramendb/duramen/compactor"
-	"github.com/duramendb/duramen/compactor/reconcile"
-	"github.com/duramendb/duramen/distributor"
-	"github.com/duramendb/duramen/distributor/clients"
-	"github.com/duramendb/duramen/distributor/haaudit"
-	"github.com/duramendb/duramen/distributor/pushgateway"
-	"github.com/duramendb/duramen/distributor/replication"
-	"github.com/duramendb/duramen/ingester"
-	"github.com/duramendb/duramen/ingester/membership"
-	"github.com/duramendb/duramen/ingester/rpc"
 	"github.com/duramendb/duramen/internal/cores"
-	"github.com/duramendb/duramen/internal/datadir"
 	"github.com/duramendb/duramen/internal/foreignparams"
 	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/internal/httpserver"
-	"github.com/duramendb/duramen/internal/inflight"
 	"github.com/duramendb/duramen/internal/logging"
-	"github.com/duramendb/duramen/internal/memaccount"
-	"github.com/duramendb/duramen/internal/memory"
-	"github.com/duramendb/duramen/internal/rpc/grpcpool"
-	"github.com/duramendb/duramen/internal/rpc/grpcserver"
 	"github.com/duramendb/duramen/internal/service"
-	"github.com/duramendb/duramen/internal/tracing"
-	"github.com/duramendb/duramen/internal/version"
-	"github.com/duramendb/duramen/internal/wallclock"
-	"github.com/duramendb/duramen/querier"
-	"github.com/duramendb/duramen/querier/metricusage"
-	"github.com/duramendb/duramen/querier/storage/fanout"
-	"github.com/duramendb/duramen/querier/storage/peermanifest"
-	"github.com/duramendb/duramen/ring/gossip"
 	"github.com/duramendb/duramen/ring/memberrpc"
-	"github.com/duramendb/duramen/ring/peersync"
-	"github.com/duramendb/duramen/ruler"
-	"github.com/duramendb/duramen/ruler/alertmanager"
-	"github.com/duramendb/duramen/ruler/alertmanager/amapi"
-	"github.com/duramendb/duramen/ruler/notify"
-	"github.com/duramendb/duramen/ruler/rulercluster"
-	"github.com/duramendb/duramen/ruler/rulesapi"
-	"github.com/duramendb/duramen/ruler/rulestore"
-	"github.com/duramendb/duramen/storegateway"
-	"github.com/duramendb/duramen/tenant"
-	"github.com/duramendb/duramen/tenant/auth"
 )
 
 //go:generate go test . -run TestReferencesAreFresh -update
 
 // App is a Duramen process with all its components. New builds it, and Run starts and stops it.
+//
+// Each role owns its components and routes, and names the other roles that it uses. The wiring table
+// builds the components. A component is nil if the process does not need it.
 type App struct {
-	environment
+	shared
+	ingesterRole
+	distributorRole
+	gatewayRole
+	querierRole
+	compactorRole
+	rulerRole
+	selfMonitor
 
-	cfg       Config
-	log       *slog.Logger
-	level     *slog.LevelVar
-	startTime time.Time
-
-	// The wiring table builds these components. A field is nil if no role of the process needs it.
-	// A ruler has its own querier and distributor.
-	memory             *memory.Plan
-	pressure           *memory.Gauge
-	accounts           *memaccount.Accounts
-	cores              *cores.Scheduler
-	dataDir            *datadir.Dir
-	clock              *wallclock.Clock
-	tracing            *tracing.Provider
-	clients            *clients.Tracker
-	tokenUses          *auth.UseFile
-	guard              *auth.Guard
-	operator           auth.Operator
-	http               *httpserver.Server
-	inflight           *inflight.Limiter
-	bucket             *backend.Store
-	guardedBucket      *identity.Guard // the bucket with an identity check; all components must use this one
-	manifests          *manifest.Owner
-	parameters         *foreignparams.Filter
-	tenantDeletions    *tenantdeletion.Requests
-	limits             *tenant.LiveLimits
-	ingester           *ingester.Ingester
-	membership         *membership.Membership  // nil unless this is an ingester in a cluster
-	disk               *membership.Disk        // nil like membership
-	reservation        *membership.Reservation // nil unless this is a single node
-	sharedBucket       *membership.SharedBucketCheck
-	peerManifests      *peermanifest.Manifests
-	store              *bucketstore.Store
-	reader             *reader.Reader // reads blocks through store or through storeGatewayClient
-	querier            *querier.Querier
-	usage              *metricusage.Recorder
-	distributor        *distributor.Distributor
-	haAuditor          *haaudit.Auditor
-	compactor          *compactor.Compactor
-	backups            *backup.Monitor
-	ruleStore          *rulestore.Store
-	ruleFiles          *rulestore.Files
-	rules              *rulestore.Joined
-	rulesAPI           *rulesapi.API
-	notifier           *notify.Notifier
-	alertmanager       *alertmanager.Manager
-	alertmanagerClient *amapi.Client
-	ruler              *ruler.Ruler
-	rulerCluster       *rulercluster.Cluster
-	pushgateway        *pushgateway.Gateway
-	usageRecorder      *usageseries.Recorder
-	tenantAlerts       map[string]bool // names of the built-in alerts that a tenant may see
-	recentMetrics      alertInputs
-	bucketLatency      bucket.LatencyCheck
-	reconciler         *reconcile.Reconciler
-	storeGatewayClient *storegateway.Client
-	storeGatewayServer *storegateway.Server
-	grpc               *grpcserver.Server
-
-	members           *memberrpc.Node // standalone until buildPeers replaces it
-	admin             *admin.API
 	monitor           *health.Monitor
 	certificateExpiry *prometheus.GaugeVec
-	crashes           atomic.Pointer[datadir.Crashes]
-	healthMetrics     *prometheus.Registry // holds only the metrics of monitor, so gathering it cannot block
-
-	// These fields are set only in a cluster, except that peers also connects to static
-	// store-gateways.
-	ring       *gossip.Node
-	instanceID string
-	peers      *grpcpool.Pool
-	peerSync   *peersync.Syncer
-	pushClient *rpc.Client // sends writes to other ingesters
-	replicator *replication.Replicator
-	fanout     *fanout.Fanout
-
-	components []builtComponent // in start order
-	closers    []func() error
-	routeTable []httpserver.Route
-	started    atomic.Bool // true once all components have started; never reset
-	draining   atomic.Bool
+	routeTable        []httpserver.Route
+	started           atomic.Bool // true once all components have started; never reset
+	draining          atomic.Bool
 }
 
-// builtComponent is a component of this process, such as the ingester, after it has been built. It
-// pairs the component's definition with the service that starts and stops it.
-type builtComponent struct {
-	component
-	service *service.Service
-	checks  []health.Check
+// shared holds the parts of a process that all roles use.
+type shared struct {
+	*processCore
+	*access
+	*objectStore
+	*clusterMember
 }
 
-// environment holds the dependencies of an App that tests replace.
-type environment struct {
-	reg   registry
-	build version.Info
-	host  Host
-}
+// newRoles connects the roles of a process.
+func newRoles(p *processCore) *App {
+	store := &objectStore{processCore: p}
+	member := &clusterMember{processCore: p, store: store, members: memberrpc.NewStandalone()}
+	store.clusterBucket = member.recordedBucket
+	s := shared{p, &access{processCore: p}, store, member}
 
-func defaultEnvironment() environment {
-	return environment{reg: prometheus.NewRegistry(), build: version.Read()}
-}
-
-// registry is a Prometheus registry. It is an interface so that tests can observe registrations.
-type registry interface {
-	prometheus.Registerer
-	prometheus.Gatherer
+	a := &App{shared: s}
+	ingest, write, read, rule := &a.ingesterRole, &a.distributorRole, &a.querierRole, &a.rulerRole
+	a.ingesterRole = ingesterRole{shared: s}
+	a.distributorRole = distributorRole{shared: s, ingest: ingest, notReady: a.notReady}
+	a.gatewayRole = gatewayRole{shared: s}
+	a.querierRole = querierRole{shared: s, ingest: ingest, gateway: &a.gatewayRole, rule: rule}
+	a.compactorRole = compactorRole{shared: s, ingest: ingest}
+	a.rulerRole = rulerRole{shared: s, write: write, read: read, self: &a.selfMonitor}
+	a.selfMonitor = selfMonitor{shared: s, ingest: ingest, write: write, read: read, rule: rule}
+	return a
 }
 
 // New builds all components of the configured roles, without starting them. It locks the data
@@ -207,18 +97,17 @@ func newApp(cfg Config, logOutput io.Writer, env environment) (*App, error) {
 		return nil, err
 	}
 
-	a := &App{environment: env, cfg: cfg, log: log, level: level, startTime: time.Now()}
+	a := newRoles(&processCore{environment: env, cfg: cfg, log: log, level: level, startTime: time.Now()})
 	a.reg.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	registerBuildInfo(a.reg, a.build)
 	a.certificateExpiry = newCertificateExpiry(a.reg)
 	a.healthMetrics = prometheus.NewRegistry()
 
 	a.cores = cores.New(runtime.GOMAXPROCS(0))
-	a.members = memberrpc.NewStandalone()
 	a.parameters = foreignparams.NewFilter(a.logger("http"), a.reg)
-	for i, c := range wiring(cfg) {
+	for i, c := range a.wiring() {
 		a.components = append(a.components, builtComponent{component: c})
-		s, err := c.build(a)
+		s, err := c.build()
 		if err != nil {
 			return nil, errors.Join(fmt.Errorf("build %s: %w", c.name, err), a.close())
 		}
@@ -238,12 +127,6 @@ func newApp(cfg Config, logOutput io.Writer, env environment) (*App, error) {
 	}
 	return a, nil
 }
-
-func (a *App) logger(component string) *slog.Logger { return a.log.With("component", component) }
-
-// onClose registers a cleanup function. The functions run in reverse order after all services have
-// stopped, or if New fails.
-func (a *App) onClose(fn func() error) { a.closers = append(a.closers, fn) }
 
 // Run starts all components, waits until ctx is done or a component fails, and then stops them. It
 // returns nil after a clean shutdown, even if ctx was canceled during startup.
@@ -335,3 +218,15 @@ func (a *App) close() error {
 	a.closers = nil
 	return errors.Join(errs...)
 }
+
+// AddSpareThread keeps a thread free for writes if the process also evaluates queries. It is not part of New,
+// because it affects the whole process.
+func (a *App) AddSpareThread() {
+	if a.ingester != nil && a.querier != nil {
+		a.cores.AddSpareThread()
+	}
+}
+
+// SetGoMemoryLimit sets the soft limit of the Go runtime according to the memory plan. It is not
+// part of New, because it affects the whole process. It must be called before Run.
+func (a *App) SetGoMemoryLimit() { a.memory.SetGoLimit() }

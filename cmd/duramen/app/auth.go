@@ -2,6 +2,7 @@ package app
 
 import (
 	"net"
+	"net/http"
 	"path/filepath"
 
 	"github.com/duramendb/duramen/distributor/clients"
@@ -11,8 +12,18 @@ import (
 	"github.com/duramendb/duramen/tenant/auth"
 )
 
+// access authenticates HTTP requests, and provides the access checks of the routes.
+type access struct {
+	*processCore
+
+	guard     *auth.Guard
+	operator  auth.Operator
+	tokenUses *auth.UseFile
+	clients   *clients.Tracker
+}
+
 // buildGuard builds the access control of the HTTP routes.
-func buildGuard(a *App) (*service.Service, error) {
+func (a *access) buildGuard() (*service.Service, error) {
 	log := a.logger("auth")
 	keys, err := a.cfg.Memberlist.Keys()
 	if err != nil {
@@ -43,7 +54,7 @@ func buildGuard(a *App) (*service.Service, error) {
 }
 
 // loadOperator returns the operator token of this process. It creates the token if necessary.
-func (a *App) loadOperator() (auth.Operator, error) {
+func (a *access) loadOperator() (auth.Operator, error) {
 	path, err := filepath.Abs(filepath.Join(a.cfg.DataDir, auth.OperatorTokenFile))
 	if err != nil {
 		return auth.Operator{}, err
@@ -70,7 +81,7 @@ func keepToken(path, fresh string) (string, error) {
 }
 
 // logHowToConnect logs the URLs of this process, and where clients get their tokens.
-func (a *App) logHowToConnect() {
+func (a *access) logHowToConnect() {
 	scheme, _ := httpserver.Scheme(a.cfg.Server.WebConfigFile) // buildHTTP has checked the file.
 	host, port, _ := net.SplitHostPort(a.http.Address())
 	if net.ParseIP(host).IsUnspecified() {
@@ -95,7 +106,23 @@ func (a *App) logHowToConnect() {
 	a.log.Info("how to connect", append(attrs, "operator_token_file", a.operator.Path)...)
 }
 
-func buildTokenUses(a *App) (*service.Service, error) {
+func (a *access) buildTokenUses() (*service.Service, error) {
 	a.tokenUses = auth.NewUseFile(a.guard, filepath.Join(a.dataDir.Path(), "tokens"))
 	return service.NewService("token uses", service.Phases{Running: a.tokenUses.Run}), nil
+}
+
+// needs returns the access check of a route that requires one permission.
+func (a *access) needs(p auth.Permission) httpserver.Middleware {
+	return a.guard.Enforce(auth.Policy{Needs: p})
+}
+
+// ownTenantOrAll returns the access check of a route that serves a tenant's own data to a client
+// with the permission to read it, and the data of all tenants to a client with the permission "all".
+func (a *access) ownTenantOrAll(all auth.Permission) httpserver.Middleware {
+	return a.guard.Enforce(auth.Policy{Needs: auth.Read, AllTenants: all})
+}
+
+// writeAccess is the access check of all routes that receive samples. It records each request for data health.
+func (a *access) writeAccess(next http.Handler) http.Handler {
+	return a.needs(auth.Write)(a.clients.Observe(next))
 }

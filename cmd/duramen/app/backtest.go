@@ -15,29 +15,29 @@ import (
 )
 
 // backtestRoute returns the route that evaluates an alerting rule over past data.
-func (a *App) backtestRoute() route {
-	r := newRoute("POST", "/api/v1/rule_preview", a.needs(auth.Read), backtest.New(backtest.Options{
-		Query:       a.queryBacktest,
-		Limits:      a.limits,
-		Parser:      a.querier.Parser(),
-		Accounts:    a.accounts,
-		Interval:    a.cfg.Ruler.Evaluation.EvaluationInterval,
-		Timeout:     a.cfg.Querier.Timeout,
-		ExternalURL: func() string { return a.notifier.ExternalURL() },
-		Now:         a.now,
+func (ru *rulerRole) backtestRoute() route {
+	r := newRoute("POST", "/api/v1/rule_preview", ru.needs(auth.Read), backtest.New(backtest.Options{
+		Query:       ru.queryBacktest,
+		Limits:      ru.limits,
+		Parser:      ru.read.querier.Parser(),
+		Accounts:    ru.accounts,
+		Interval:    ru.cfg.Ruler.Evaluation.EvaluationInterval,
+		Timeout:     ru.cfg.Querier.Timeout,
+		ExternalURL: func() string { return ru.notifier.ExternalURL() },
+		Now:         ru.now,
 
-		CountNotifications: a.countNotifications,
+		CountNotifications: ru.countNotifications,
 	}))
 	r.HasQueue = true
 	return r
 }
 
 // queryBacktest implements backtest.QueryFunc. It changes the labels of a result as rulerStore.QueryRule does.
-func (a *App) queryBacktest(
+func (ru *rulerRole) queryBacktest(
 	ctx context.Context, tenantID, expr string, start, end time.Time, step time.Duration,
 	use func(promql.Matrix) error,
 ) ([]string, error) {
-	return a.querier.QuerySteps(ctx, tenantID, expr, start, end, step, func(result promql.Matrix) error {
+	return ru.read.querier.QuerySteps(ctx, tenantID, expr, start, end, step, func(result promql.Matrix) error {
 		for i := range result {
 			sample := promql.Vector{{Metric: result[i].Metric}}
 			pushgateway.ExportGroupLabel(sample)
@@ -48,10 +48,10 @@ func (a *App) queryBacktest(
 }
 
 // countNotifications returns the number of notifications per receiver that the alerts of a backtest cause.
-func (a *App) countNotifications(
+func (ru *rulerRole) countNotifications(
 	ctx context.Context, tenantID string, alerts []backtest.Alert, end time.Time,
 ) (map[string]int, error) {
-	if len(a.alertmanagers(tenantID)) > 0 {
+	if len(ru.alertmanagers(tenantID)) > 0 {
 		return nil, nil
 	}
 	past := make([]amapi.RuleAlert, len(alerts))
@@ -61,5 +61,5 @@ func (a *App) countNotifications(
 			past[i].Periods = append(past[i].Periods, state.Period{Start: p.FiredAt, End: cmp.Or(p.ResolvedAt, end)})
 		}
 	}
-	return a.alertmanagerClient.CountNotifications(ctx, tenantID, past, end)
+	return ru.alertmanagerClient.CountNotifications(ctx, tenantID, past, end)
 }

@@ -9,7 +9,10 @@ import (
 	"slices"
 
 	"github.com/duramendb/duramen/admin"
+	"github.com/duramendb/duramen/ingester/membership"
 	"github.com/duramendb/duramen/ingester/rpc"
+	"github.com/duramendb/duramen/internal/rpc/grpcpool"
+	"github.com/duramendb/duramen/internal/rpc/grpcserver"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/querier/storage/peermanifest"
 	"github.com/duramendb/duramen/ring"
@@ -20,67 +23,87 @@ import (
 	"github.com/duramendb/duramen/ring/record"
 )
 
+// clusterMember connects the process to the other members. On a single node, only members is set.
+type clusterMember struct {
+	*processCore
+
+	store *objectStore
+
+	members       *memberrpc.Node  // standalone until buildPeers replaces it
+	disk          *membership.Disk // nil unless this is an ingester
+	ring          *gossip.Node
+	instanceID    string
+	grpc          *grpcserver.Server
+	peers         *grpcpool.Pool
+	peerSync      *peersync.Syncer
+	peerManifests *peermanifest.Manifests
+	sharedBucket  *membership.SharedBucketCheck
+
+	// The distributor signals on these channels that its ring is outdated.
+	misdirected, staleRing <-chan struct{}
+}
+
 // buildRing creates the gossip node through which this process joins the ring. The process starts
 // in the JOINING state, and a later startup step makes it ACTIVE.
-func buildRing(a *App) (*service.Service, error) {
+func (c *clusterMember) buildRing() (*service.Service, error) {
 	var stored *record.Record
-	configured := a.cfg.Ring.InstanceID
-	if a.disk != nil {
-		stored = a.disk.Record()
+	configured := c.cfg.Ring.InstanceID
+	if c.disk != nil {
+		stored = c.disk.Record()
 		// The host name of a container can change, but the instance ID of a disk must not.
-		if d := stored.Find(a.dataDir.StorageID()); d != nil {
+		if d := stored.Find(c.dataDir.StorageID()); d != nil {
 			configured = cmp.Or(configured, d.Instance)
 		}
-	} else if err := a.dataDir.CheckWithoutIngester(); err != nil {
+	} else if err := c.dataDir.CheckWithoutIngester(); err != nil {
 		return nil, err
 	}
 	hostname, _ := os.Hostname() // Without a host name, instance.ID requires ring.instance_id.
-	id, err := instance.ID(configured, hostname, a.cfg.Server.GRPCListenAddress, a.dataDir.StorageID())
+	id, err := instance.ID(configured, hostname, c.cfg.Server.GRPCListenAddress, c.dataDir.StorageID())
 	if err != nil {
 		return nil, err
 	}
 
 	self := gossip.Instance{
 		ID:        id,
-		Roles:     a.cfg.ringRoles(),
-		Zone:      a.cfg.Ring.InstanceZone,
-		StorageID: a.dataDir.StorageID(),
+		Roles:     c.cfg.ringRoles(),
+		Zone:      c.cfg.Ring.InstanceZone,
+		StorageID: c.dataDir.StorageID(),
 		Record:    stored,
-		Version:   a.build.Version,
-		Protocol:  a.build.Protocol,
-		Clock:     a.clock,
-		Transport: a.host.Gossip,
-		LookupIP:  a.host.LookupIP,
+		Version:   c.build.Version,
+		Protocol:  c.build.Protocol,
+		Clock:     c.clock,
+		Transport: c.host.Gossip,
+		LookupIP:  c.host.LookupIP,
 	}
-	self.Address, self.HTTPAddress = a.addresses()
-	a.ring, err = gossip.New(a.cfg.Memberlist, a.cfg.Ring.Config, self, a.dataDir.RingDir(), a.now,
-		a.logger("ring"), a.reg)
+	self.Address, self.HTTPAddress = c.addresses()
+	c.ring, err = gossip.New(c.cfg.Memberlist, c.cfg.Ring.Config, self, c.dataDir.RingDir(), c.now,
+		c.logger("ring"), c.reg)
 	if err != nil {
 		return nil, err
 	}
 
-	if a.manifests != nil {
-		a.manifests.OnChange(a.ring.AnnounceManifest)
-		a.ring.OnManifest(a.manifests.NoteVersion)
+	if c.store.manifests != nil {
+		c.store.manifests.OnChange(c.ring.AnnounceManifest)
+		c.ring.OnManifest(c.store.manifests.NoteVersion)
 	}
-	a.instanceID = id
-	a.watch("ring", a.checkRing)
-	return a.ring.Service(), nil
+	c.instanceID = id
+	c.watch("ring", c.checkRing)
+	return c.ring.Service(), nil
 }
 
 // addresses returns the gRPC and HTTP addresses that this instance advertises. Once the servers are
 // listening, the addresses contain the actual ports. Before that, they contain the configured
 // ports, which may be 0 (any free port).
-func (a *App) addresses() (address, httpAddress string) {
-	httpAddress = instance.AdvertisedAddress("", a.cfg.Server.HTTPListenAddress,
-		portOf(cmp.Or(a.http.Address(), a.cfg.Server.HTTPListenAddress)))
-	listen := a.cfg.Server.GRPCListenAddress
+func (c *clusterMember) addresses() (address, httpAddress string) {
+	httpAddress = instance.AdvertisedAddress("", c.cfg.Server.HTTPListenAddress,
+		portOf(cmp.Or(c.http.Address(), c.cfg.Server.HTTPListenAddress)))
+	listen := c.cfg.Server.GRPCListenAddress
 	port := portOf(listen)
-	if a.grpc != nil {
-		port = portOf(a.grpc.Address())
+	if c.grpc != nil {
+		port = portOf(c.grpc.Address())
 	}
-	address = instance.AdvertisedAddress(a.cfg.Ring.InstanceAddr, listen, port)
-	if host, _, _ := net.SplitHostPort(address); a.cfg.Ring.InstanceAddr != "" {
+	address = instance.AdvertisedAddress(c.cfg.Ring.InstanceAddr, listen, port)
+	if host, _, _ := net.SplitHostPort(address); c.cfg.Ring.InstanceAddr != "" {
 		httpAddress = net.JoinHostPort(host, portOf(httpAddress))
 	}
 	return address, httpAddress
@@ -92,22 +115,30 @@ func portOf(address string) string {
 }
 
 // checkRing is the health check of the ring.
-func (a *App) checkRing() error {
+func (c *clusterMember) checkRing() error {
 	var errs []error
-	for _, text := range a.ring.Problems() {
+	for _, text := range c.ring.Problems() {
 		errs = append(errs, errors.New(text))
 	}
 	return errors.Join(errs...)
 }
 
+// recordedBucket returns the bucket ID that the cluster uses, or "", and a description of its source.
+func (c *clusterMember) recordedBucket() (id, by string) {
+	if c.ring == nil { // The ring is built after the bucket.
+		return "", ""
+	}
+	return c.ring.Ring().Record().Bucket, "the cluster"
+}
+
 // buildMembership builds the service that marks this instance as ACTIVE in the ring. It starts
 // after the components that serve requests, so other members never call an instance that is not
 // ready.
-func buildMembership(a *App) (*service.Service, error) {
+func (c *clusterMember) buildMembership() (*service.Service, error) {
 	return service.NewService("membership", service.Phases{
-		Starting: a.join,
+		Starting: c.join,
 		Stopping: func(error) error {
-			a.ring.Update(func(m *ring.Member) {
+			c.ring.Update(func(m *ring.Member) {
 				if !m.Has(ring.RoleIngester) {
 					m.State = ring.Leaving // Other members switch to another instance with this role.
 				}
@@ -122,25 +153,25 @@ func buildMembership(a *App) (*service.Service, error) {
 }
 
 // join announces the addresses of this instance, and makes it ACTIVE unless it is an ingester.
-func (a *App) join(ctx context.Context) error {
-	address, httpAddress := a.addresses()
+func (c *clusterMember) join(ctx context.Context) error {
+	address, httpAddress := c.addresses()
 	// Update fills in a missing host.
-	a.ring.Update(func(m *ring.Member) { m.Address, m.HTTPAddress = address, httpAddress })
-	if err := a.ring.Activate(ctx); err != nil {
+	c.ring.Update(func(m *ring.Member) { m.Address, m.HTTPAddress = address, httpAddress })
+	if err := c.ring.Activate(ctx); err != nil {
 		return err
 	}
 
-	self := a.ring.Self()
-	a.log.Info("joined the cluster", "instance", self.ID, "zone", self.Zone, "address", self.Address)
+	self := c.ring.Self()
+	c.log.Info("joined the cluster", "instance", self.ID, "zone", self.Zone, "address", self.Address)
 	return nil
 }
 
 // notActive returns the reason why this ring member must not receive traffic, or "". A read-only
 // ingester counts as active, because it still serves queries.
-func (a *App) notActive() string {
-	switch self := a.ring.Self(); self.State {
+func (c *clusterMember) notActive() string {
+	switch self := c.ring.Self(); self.State {
 	case ring.Active, ring.ReadOnly, ring.Joining:
-		return a.ring.NotActive()
+		return c.ring.NotActive()
 	default:
 		return "this instance's state in the ring is " + self.State.String()
 	}
@@ -148,22 +179,57 @@ func (a *App) notActive() string {
 
 // buildPeers builds the gRPC connection pool to the other ring members, the client for requests
 // between members, and the service that keeps the connections in sync with the ring.
-func buildPeers(a *App) (*service.Service, error) {
-	if err := a.openPeerPool(); err != nil {
+func (c *clusterMember) buildPeers() (*service.Service, error) {
+	if err := c.openPeerPool(); err != nil {
 		return nil, err
 	}
-	a.peerSync = peersync.New(a.instanceID, a.ring, a.peers, rpc.ExchangeMembers)
-	a.members = memberrpc.New(a.instanceID, a.ring, a.peers)
-	if a.manifests != nil {
-		a.peerManifests = peermanifest.New(a.manifests, a.members, a.guardedBucket.Verify, a.logger("manifest"), a.reg)
+	c.peerSync = peersync.New(c.instanceID, c.ring, c.peers, rpc.ExchangeMembers)
+	c.members = memberrpc.New(c.instanceID, c.ring, c.peers)
+	if c.store.manifests != nil {
+		c.peerManifests = peermanifest.New(c.store.manifests, c.members, c.store.guardedBucket.Verify,
+			c.logger("manifest"), c.reg)
 	}
-	a.watch(admin.CheckPeers, a.peerSync.CheckPeers)
-	a.watch(admin.CheckZones, a.peerSync.CheckZones)
+	c.watch(admin.CheckPeers, c.peerSync.CheckPeers)
+	c.watch(admin.CheckZones, c.peerSync.CheckZones)
 	return service.NewService("peers", service.Phases{Running: func(ctx context.Context) error {
-		var misdirected, stale <-chan struct{}
-		if a.pushClient != nil {
-			misdirected, stale = a.pushClient.WrongIngester(), a.replicator.StaleRing()
-		}
-		return a.peerSync.Run(ctx, misdirected, stale)
+		return c.peerSync.Run(ctx, c.misdirected, c.staleRing)
 	}}), nil
+}
+
+// openPeerPool creates the pool of gRPC connections to other processes.
+func (c *clusterMember) openPeerPool() error {
+	keys, err := c.cfg.Memberlist.Keys()
+	if err != nil {
+		return err
+	}
+	if c.peers, err = grpcpool.New(c.cfg.GRPCClient, keys, c.logger("peers"), c.reg); err != nil {
+		return err
+	}
+	c.peers.Dial, c.peers.Cluster = c.host.Dial, c.ring.ClusterTag
+	c.peers.Zones = c.zonesOf
+	c.onClose(c.peers.Close)
+	return nil
+}
+
+// zonesOf returns the zones of this process and of the ring member at a gRPC address.
+func (c *clusterMember) zonesOf(address string) (own, peer string) {
+	var newest int64 // The ring can still list an earlier member with the same address.
+	for _, m := range c.ring.Ring().All() {
+		if m.Address == address && m.Seen >= newest {
+			peer, newest = m.Zone, m.Seen
+		}
+	}
+	return c.cfg.Ring.InstanceZone, peer
+}
+
+// buildPeerManifests builds the service that lets a member start during a bucket outage without query warnings.
+func (c *clusterMember) buildPeerManifests() (*service.Service, error) {
+	return c.peerManifests.Service(), nil
+}
+
+// buildSharedBucket builds the service that detects that this member uses a copy of the cluster's bucket.
+func (c *clusterMember) buildSharedBucket() (*service.Service, error) {
+	c.sharedBucket = &membership.SharedBucketCheck{Bucket: c.store.guardedBucket, Node: c.ring, Since: c.now()}
+	c.watch("shared bucket", c.sharedBucket.Problem)
+	return service.NewService("shared bucket", service.Phases{Running: c.sharedBucket.Run}), nil
 }

@@ -479,7 +479,7 @@ func TestEveryRoleHasItsComponents(t *testing.T) {
 		roleRead:         {"querier", "fan-out", "store", "store gateway", "grpc server"},
 	} {
 		var names []string
-		for _, p := range wiring(Config{Target: target}) {
+		for _, p := range newRoles(&processCore{cfg: Config{Target: target}}).wiring() {
 			names = append(names, p.name)
 		}
 		require.Subset(t, names, want, target)

@@ -9,7 +9,6 @@ import (
 
 	"github.com/duramendb/duramen/compactor/lending"
 	"github.com/duramendb/duramen/ingester/rpc"
-	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/rpc/grpcpool"
 	"github.com/duramendb/duramen/internal/rpc/grpcserver"
 	"github.com/duramendb/duramen/internal/service"
@@ -20,7 +19,7 @@ import (
 )
 
 // buildGRPC builds the gRPC server and registers the services of this process's roles.
-func buildGRPC(a *App) (*service.Service, error) {
+func (a *App) buildGRPC() (*service.Service, error) {
 	keys, err := a.cfg.Memberlist.Keys()
 	if err != nil {
 		return nil, err
@@ -54,44 +53,9 @@ func buildGRPC(a *App) (*service.Service, error) {
 		s.OnDrain(a.compactor.Register(s.GRPC(), a.instanceID))
 	}
 	if a.ingester != nil {
-		self := a.localIngester()
-		push := rpc.NewServer(a.localPusher(), self, a.memory.Bytes(memory.ReceivedWrites), a.tracing,
-			a.logger("push"), a.reg)
-		read := rpc.NewReadServer(a.ingester, self, a.memory.Bytes(memory.ReadStreams), a.logger("read"), a.reg)
-		push.Register(s.GRPC())
-		read.Register(s.Reusable())
-		rpc.RegisterMembers(s.GRPC(), a.ring)
-		s.OnDrain(push.Drain)
-		s.OnStopped(push.Wait)
-		s.OnStopped(read.Wait)
+		a.registerIngester(s)
 	}
 	return s.Service(), nil
-}
-
-// openPeerPool creates the pool of gRPC connections to other processes.
-func (a *App) openPeerPool() error {
-	keys, err := a.cfg.Memberlist.Keys()
-	if err != nil {
-		return err
-	}
-	if a.peers, err = grpcpool.New(a.cfg.GRPCClient, keys, a.logger("peers"), a.reg); err != nil {
-		return err
-	}
-	a.peers.Dial, a.peers.Cluster = a.host.Dial, a.ring.ClusterTag
-	a.peers.Zones = a.zonesOf
-	a.onClose(a.peers.Close)
-	return nil
-}
-
-// zonesOf returns the zones of this process and of the ring member at a gRPC address.
-func (a *App) zonesOf(address string) (own, peer string) {
-	var newest int64 // The ring can still list an earlier member with the same address.
-	for _, m := range a.ring.Ring().All() {
-		if m.Address == address && m.Seen >= newest {
-			peer, newest = m.Zone, m.Seen
-		}
-	}
-	return a.cfg.Ring.InstanceZone, peer
 }
 
 // requireStreamTenant is an interceptor that rejects calls without a tenant ID. It exempts push

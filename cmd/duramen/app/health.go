@@ -7,11 +7,9 @@ import (
 	"fmt"
 	"net/http"
 	"strings"
-	"time"
 
 	"github.com/duramendb/duramen/admin"
 	"github.com/duramendb/duramen/internal/service"
-	"github.com/duramendb/duramen/internal/writestatus"
 )
 
 // notReady returns the reason why this process must not receive traffic, or nil if it is ready. It
@@ -79,24 +77,7 @@ func serveAlive(w http.ResponseWriter, _ *http.Request) {
 
 // buildHealth builds the service that runs the health checks in the background. The health.Monitor
 // that the service uses is created later, once all components have been built.
-func buildHealth(a *App) (*service.Service, error) {
+func (a *App) buildHealth() (*service.Service, error) {
 	run := func(ctx context.Context) error { return a.monitor.Run(ctx) }
 	return service.NewService("health", service.Phases{Running: run}), nil
-}
-
-// watchReadiness checks the readiness of the process periodically, until ctx is done, and reports
-// each successful check to the distributor. The distributor uses this to measure how long it has
-// been able to accept writes. It cannot rely on failed writes to detect downtime, because a load
-// balancer sends no writes to a process that is not ready.
-func (a *App) watchReadiness(ctx context.Context) error {
-	for {
-		interval := time.Second
-		if a.notReady(ctx) == nil {
-			a.distributor.ObserveReady()
-			interval = writestatus.ObserveInterval
-		}
-		if err := service.Wait(ctx, interval); err != nil {
-			return err
-		}
-	}
 }

@@ -19,19 +19,6 @@ const (
 	highDescriptorFraction = 0.8
 )
 
-// watch adds a health check to the component that is being built. health.Conditions must list its name.
-func (a *App) watch(condition string, check func() error) {
-	a.probe(condition, 0, func(context.Context) error { return check() })
-}
-
-// probe is like watch, for a check that does I/O. See health.Check for the interval.
-func (a *App) probe(condition string, interval time.Duration, run func(context.Context) error) {
-	check := health.NewCheck(condition, run)
-	check.Interval = interval
-	building := &a.components[len(a.components)-1]
-	building.checks = append(building.checks, check)
-}
-
 // healthChecks returns all health checks of this process: the general checks and those of each component.
 func (a *App) healthChecks() []health.Check {
 	checks := []health.Check{

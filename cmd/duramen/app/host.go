@@ -47,11 +47,3 @@ func NewOnHost(cfg Config, logOutput io.Writer, host Host) (*App, error) {
 	env.host = host
 	return newApp(cfg, logOutput, env)
 }
-
-// now returns the time of the host's wall clock.
-func (a *App) now() time.Time {
-	if a.host.Now != nil {
-		return a.host.Now()
-	}
-	return time.Now()
-}

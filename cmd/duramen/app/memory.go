@@ -63,39 +63,35 @@ func (c *Config) validateFormerMemoryLimit() error {
 	return settings.InSection("chunkstore.memory", former.Validate())
 }
 
-func buildMemoryPlan(a *App) (*service.Service, error) {
-	a.memory = a.cfg.memoryPlan()
-	a.pressure = memory.NewGauge(a.memory.Limit)
-	if a.host.MemoryUsage != nil {
-		a.pressure.Usage = a.host.MemoryUsage
+func (p *processCore) buildMemoryPlan() (*service.Service, error) {
+	p.memory = p.cfg.memoryPlan()
+	p.pressure = memory.NewGauge(p.memory.Limit)
+	if p.host.MemoryUsage != nil {
+		p.pressure.Usage = p.host.MemoryUsage
 	}
-	a.memory.Log(a.logger("memory"))
-	a.watch("memory", func() error { return health.AsWarning(a.memory.Check()) })
+	p.memory.Log(p.logger("memory"))
+	p.watch("memory", func() error { return health.AsWarning(p.memory.Check()) })
 	return nil, nil
 }
 
 // checkMemoryPressure is a health check that warns while the process rejects work to stay within its memory limit.
 // It does not fail, because a restart would need more memory and would lose the caches.
-func (a *App) checkMemoryPressure(context.Context) error {
-	limit := a.memory.Limit
-	if a.pressure.Pressure() == memory.NoPressure {
+func (p *processCore) checkMemoryPressure(context.Context) error {
+	limit := p.memory.Limit
+	if p.pressure.Pressure() == memory.NoPressure {
 		return nil
 	}
 	return health.AsWarning(fmt.Errorf("%s of the memory limit of %s (%s) are in use, so large queries and the "+
 		"new series of the largest tenants are rejected; add memory, or lower the series limits",
-		unitfmt.Bytes(a.pressure.Usage().Live), unitfmt.Bytes(limit.Bytes), limit.Source))
+		unitfmt.Bytes(p.pressure.Usage().Live), unitfmt.Bytes(limit.Bytes), limit.Source))
 }
 
-func buildAccounts(a *App) (*service.Service, error) {
-	a.accounts = memaccount.New(memaccount.Config{
-		StateBytes:   a.memory.Bytes(memory.TenantState),
-		DefaultLimit: a.memory.TenantBytes(),
-		Limit:        func(id string) int64 { return a.limits.For(id).MaxMemoryBytes },
-	}, a.logger("memory"), a.reg)
-	a.watch("tenant memory", func() error { return health.AsWarning(a.accounts.Check()) })
+func (p *processCore) buildAccounts() (*service.Service, error) {
+	p.accounts = memaccount.New(memaccount.Config{
+		StateBytes:   p.memory.Bytes(memory.TenantState),
+		DefaultLimit: p.memory.TenantBytes(),
+		Limit:        func(id string) int64 { return p.limits.For(id).MaxMemoryBytes },
+	}, p.logger("memory"), p.reg)
+	p.watch("tenant memory", func() error { return health.AsWarning(p.accounts.Check()) })
 	return nil, nil
 }
-
-// SetGoMemoryLimit sets the soft limit of the Go runtime according to the memory plan. It is not
-// part of New, because it affects the whole process. It must be called before Run.
-func (a *App) SetGoMemoryLimit() { a.memory.SetGoLimit() }

@@ -38,7 +38,7 @@ func TestEveryComponentHasMemoryBudget(t *testing.T) {
 		require.NoError(t, plan.Check(), target)
 
 		built := map[string]bool{}
-		for _, c := range wiring(cfg) {
+		for _, c := range newRoles(&processCore{cfg: cfg}).wiring() {
 			built[c.name] = true
 		}
 		for name, consumer := range consumers {

@@ -37,11 +37,11 @@ func abbreviate(path string) string {
 }
 
 // roleOf returns the role that serves path, and whether this process lacks that role.
-func (a *App) roleOf(path string) (role string, missing bool) {
+func (p *processCore) roleOf(path string) (role string, missing bool) {
 	path = abbreviate(path)
-	for _, p := range rolePaths {
-		if p.paths.MatchString(path) {
-			return p.role, !a.cfg.hasRole(p.role)
+	for _, r := range rolePaths {
+		if r.paths.MatchString(path) {
+			return r.role, !p.cfg.hasRole(r.role)
 		}
 	}
 	return "", false
@@ -50,15 +50,15 @@ func (a *App) roleOf(path string) (role string, missing bool) {
 // unlessRoleMissing wraps the access check of the Prometheus API, whose route also matches write
 // endpoints such as /api/v1/push. Without the wrapper, a querier would reject a misdirected write
 // because its token lacks the permission to read.
-func (a *App) unlessRoleMissing(access httpserver.Middleware) httpserver.Middleware {
-	if a.cfg.Target == roleAll {
+func (p *processCore) unlessRoleMissing(access httpserver.Middleware) httpserver.Middleware {
+	if p.cfg.Target == roleAll {
 		return access // No role is missing, and matching the path takes 2% of the CPU time of a small query.
 	}
 	return func(next http.Handler) http.Handler {
 		checked := access(next)
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if _, missing := a.roleOf(r.URL.Path); missing {
-				a.notFound(w, r)
+			if _, missing := p.roleOf(r.URL.Path); missing {
+				p.notFound(w, r)
 				return
 			}
 			checked.ServeHTTP(w, r)
@@ -68,12 +68,12 @@ func (a *App) unlessRoleMissing(access httpserver.Middleware) httpserver.Middlew
 
 // notFound responds with status 404. It adds a hint if the path belongs to a role that this process
 // does not run, or resembles a common mistake.
-func (a *App) notFound(w http.ResponseWriter, r *http.Request) {
+func (p *processCore) notFound(w http.ResponseWriter, r *http.Request) {
 	path := r.URL.Path
 	grpc := strings.HasPrefix(path, "/opentelemetry.proto.")
 
 	hint := "see / for an overview"
-	switch role, missing := a.roleOf(path); {
+	switch role, missing := p.roleOf(path); {
 	case missing:
 		hint = "this instance does not run the role " + role + "; send the request to an instance that does"
 	case grpc:
@@ -88,7 +88,7 @@ func (a *App) notFound(w http.ResponseWriter, r *http.Request) {
 		hint = "the Prometheus API is at " + apiPrefix + "/api/v1/…"
 	case strings.HasPrefix(path, "/api/v2/") || strings.HasPrefix(path, "/alertmanager"):
 		hint = "the Alertmanager API is at /alertmanager/api/v2/…"
-	case a.ring == nil && (strings.HasPrefix(path, "/ring/") ||
+	case !p.cfg.clustered() && (strings.HasPrefix(path, "/ring/") ||
 		slices.Contains([]string{"/ring", "/memberlist", "/ingester/prepare-shutdown"}, path)):
 		hint = "this instance is not part of a cluster"
 	}

@@ -7,11 +7,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
-	"github.com/duramendb/duramen/admin"
-	"github.com/duramendb/duramen/chunkstore/reader"
-	"github.com/duramendb/duramen/distributor/hapair"
 	"github.com/duramendb/duramen/ingester/membership"
-	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/foreignparams"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/internal/httpserver"
@@ -19,7 +15,6 @@ import (
 	"github.com/duramendb/duramen/internal/logging"
 	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/service"
-	queryapi "github.com/duramendb/duramen/querier/api"
 	"github.com/duramendb/duramen/ruler/alertmanager/amapi"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/tenant/auth"
@@ -31,7 +26,7 @@ const apiPrefix = "/prometheus"
 // handlerFunc abbreviates http.HandlerFunc in the route table.
 type handlerFunc = http.HandlerFunc
 
-func buildHTTP(a *App) (*service.Service, error) {
+func (a *App) buildHTTP() (*service.Service, error) {
 	cfg := &a.cfg.Server
 	if err := httpserver.CheckWebConfig(cfg.WebConfigFile, a.cfg.Auth.Enabled()); err != nil {
 		return nil, err
@@ -91,34 +86,22 @@ func duringStartup(routes ...route) []route {
 	return routes
 }
 
-// needs returns the access check of a route that requires one permission.
-func (a *App) needs(p auth.Permission) httpserver.Middleware {
-	return a.guard.Enforce(auth.Policy{Needs: p})
-}
-
-// ownTenantOrAll returns the access check of a route that serves a tenant's own data to a client
-// with the permission to read it, and the data of all tenants to a client with the permission "all".
-func (a *App) ownTenantOrAll(all auth.Permission) httpserver.Middleware {
-	return a.guard.Enforce(auth.Policy{Needs: auth.Read, AllTenants: all})
-}
-
 // routes returns the route table for the roles of this process. Tests check that the API reference
 // documents every route, and that each route requires the documented permission.
 func (a *App) routes() (table []route) {
 	add := func(routes ...route) { table = append(table, routes...) }
-	read, deletes, operate := a.needs(auth.Read), a.needs(auth.Admin), a.needs(auth.Operate)
+	read, operate := a.needs(auth.Read), a.needs(auth.Operate)
 	queries := a.cfg.hasRole(roleQuerier)
 
 	if a.cfg.hasRole(roleDistributor) {
 		add(a.writeRoutes()...)
 	}
 	if a.pushgateway != nil {
-		for _, path := range []string{"/metrics/job/", "/metrics/job@base64/"} {
-			add(newRoute("PUT POST DELETE", path, a.writeAccess, a.pushgateway).WithBodyLimit(inflight.Streamed))
-		}
+		add(a.pushgatewayRoutes()...)
 	}
 	if queries {
 		add(a.queryRoutes()...)
+		add(a.backtestRoute())
 	}
 	if a.rulesAPI != nil {
 		add(a.ruleRoutes()...)
@@ -137,32 +120,11 @@ func (a *App) routes() (table []route) {
 		)
 	}
 	add(newRoute("POST", "/api/v1/flush", operate, handlerFunc(a.admin.ServeFlush)))
-	if a.membership != nil {
-		add(newRoute("GET POST DELETE", "/ingester/prepare-shutdown", operate, a.membership))
-	}
 	if a.ingester != nil {
-		add(
-			newRoute("POST", "/ingester/flush", operate, a.ingester.FlushHandler()),
-			newRoute("GET", "/ingester/tenants", a.needs(auth.ListTenants), a.ingester.TenantsHandler()),
-		)
+		add(a.ingesterRoutes()...)
 	}
 	if a.compactor != nil {
-		status := handlerFunc(a.admin.ServeCompactorStatus)
-		add(duringStartup(newRoute("GET", "/compactor", a.ownTenantOrAll(auth.ListTenants), status))...)
-		add(newRoute("POST", "/compactor/run", operate, handlerFunc(a.admin.ServeCompactorRun)))
-	}
-	if d := a.tenantDeletions; d != nil { // Any compactor serves these routes, even if it does not own the tenant.
-		presence := a.admin.IngestersMayHold
-		for _, prefix := range []string{"/compactor", "/purger"} {
-			add(
-				newRoute("POST", prefix+"/delete_tenant", deletes, d.DeleteHandler(presence)),
-				newRoute("GET", prefix+"/delete_tenant_status", read, d.StatusHandler()),
-			)
-		}
-		add(
-			newRoute("GET", "/compactor/delete_tenant_preview", deletes, d.PreviewHandler(presence)),
-			newRoute("POST", "/compactor/undelete_tenant", deletes, d.UndeleteHandler(presence)),
-		)
+		add(a.compactorRoutes()...)
 	}
 	for i, r := range table { // The remaining routes do not access the data of tenants.
 		table[i].Handler = a.parameters.Reject(bodyKind(r), apiPrefix, r.Handler)
@@ -229,60 +191,4 @@ func (a *App) processRoutes() []route {
 		)
 	}
 	return table
-}
-
-// queryRoutes returns the routes of the querier. The Prometheus API is served under apiPrefix, and
-// also at the root for clients whose URL lacks the prefix.
-func (a *App) queryRoutes() []route {
-	read := a.needs(auth.Read)
-	list := a.ownTenantOrAll(auth.ListTenants)
-	table := []route{
-		newRoute("GET", "/api/v1/user_stats", read, admin.UserStatsHandler(a.recentData())),
-		newRoute("GET", "/api/v1/user_limits", read, handlerFunc(a.admin.ServeUserLimits)),
-		newRoute("GET", "/api/v1/ha_pairs", read, hapair.StatusHandler(a.members)),
-		newRoute("GET", "/api/v1/metric_usage", read, handlerFunc(a.querier.ServeMetricUsage)),
-		newRoute("GET", "/api/v1/estimate", read, handlerFunc(a.serveEstimate)),
-		a.backtestRoute(),
-		a.usageRoute(),
-		newRoute("GET", "/api/v1/data_health", list, admin.ScopedHandler(a.admin.DataHealth)),
-		newRoute("GET", "/api/v1/tokens", a.needs(auth.Operate), handlerFunc(a.admin.ServeTokens)),
-		newRoute("GET", "/api/v1/tenants", list, admin.ScopedHandler(a.admin.Tenants)),
-		newRoute("GET", "/api/v1/queries", list, admin.ScopedHandler(a.admin.RunningQueries)),
-		newRoute("GET", "/api/v1/queries/heavy", list, admin.ScopedHandler(a.admin.TopQueries)),
-		newRoute("DELETE", "/api/v1/queries/{id}", a.ownTenantOrAll(auth.Operate),
-			admin.ScopedHandler(a.admin.StopQuery)),
-	}
-
-	// The Prometheus API decides for each of its paths which scopes it supports.
-	scopedRead := a.guard.Enforce(auth.Policy{Needs: auth.Read, Supports: tenant.AnyScope()})
-	deletions := a.guard.Enforce(auth.Policy{Needs: auth.Read, NeedsToChange: auth.Admin})
-	for _, prefix := range []string{apiPrefix, ""} {
-		api := a.querier.Handler(prefix)
-		queries := newRoute("GET POST OPTIONS", prefix+"/api/v1/", a.unlessRoleMissing(scopedRead), api)
-		queries.ReadOnly = true
-		queries.MaxBodyBytes = queryapi.MaxFormBytes
-		federate := newRoute("GET", prefix+"/federate", scopedRead, a.querier.Federate())
-		queries.HasQueue, federate.HasQueue = true, true
-		table = append(table,
-			queries,
-			newRoute("GET POST OPTIONS PUT DELETE", prefix+"/api/v1/admin/tsdb/", deletions, api),
-			federate,
-		)
-	}
-	return table
-}
-
-// serveEstimate serves GET /api/v1/estimate. It estimates how much block data a query would read.
-func (a *App) serveEstimate(w http.ResponseWriter, r *http.Request) {
-	id, err := tenant.FromContext(r.Context())
-	var estimate reader.Estimate
-	if err == nil {
-		_ = r.ParseForm() // Estimate reports malformed parameters as missing.
-		estimate, err = a.querier.Estimate(r, id)
-	}
-	if err != nil {
-		errkind.WriteError(w, err)
-		return
-	}
-	errkind.WriteJSON(w, http.StatusOK, estimate)
 }

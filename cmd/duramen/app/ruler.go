@@ -13,57 +13,93 @@ import (
 	"github.com/duramendb/duramen/admin/selfmonitoring"
 	"github.com/duramendb/duramen/distributor/pushgateway"
 	"github.com/duramendb/duramen/distributor/ruleresults"
+	"github.com/duramendb/duramen/internal/inflight"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/ruler"
+	"github.com/duramendb/duramen/ruler/alertmanager"
+	"github.com/duramendb/duramen/ruler/alertmanager/amapi"
 	"github.com/duramendb/duramen/ruler/crashloop"
+	"github.com/duramendb/duramen/ruler/notify"
 	"github.com/duramendb/duramen/ruler/rulercluster"
+	"github.com/duramendb/duramen/ruler/rulesapi"
+	"github.com/duramendb/duramen/ruler/rulestore"
 )
+
+// rulerRole evaluates rules and sends notifications. A querier has only the parts that serve their APIs.
+type rulerRole struct {
+	shared
+
+	write *distributorRole
+	read  *querierRole
+	self  *selfMonitor
+
+	ruleStore          *rulestore.Store
+	rules              *rulestore.Joined
+	rulesAPI           *rulesapi.API
+	rulerCluster       *rulercluster.Cluster
+	notifier           *notify.Notifier
+	alertmanagerClient *amapi.Client
+
+	// Only a ruler has these components.
+	ruler        *ruler.Ruler
+	alertmanager *alertmanager.Manager
+	pushgateway  *pushgateway.Gateway
+}
 
 // buildRuler builds the ruler. On a single node it evaluates all rule groups, and in a cluster the
 // groups that the ring assigns to it.
-func buildRuler(a *App) (_ *service.Service, err error) {
+func (ru *rulerRole) buildRuler() (_ *service.Service, err error) {
 	opts := ruler.Options{
-		Dir:                  filepath.Join(a.dataDir.Path(), "ruler"),
-		Accounts:             a.accounts,
+		Dir:                  filepath.Join(ru.dataDir.Path(), "ruler"),
+		Accounts:             ru.accounts,
 		SelfMonitoringTenant: selfmonitoring.Tenant,
-		Parser:               a.querier.Parser(),
-		ExternalURL:          a.notifier.ExternalURL,
+		Parser:               ru.read.querier.Parser(),
+		ExternalURL:          ru.notifier.ExternalURL,
 		Process: crashloop.Process{
 			SetCrashOutput: func(f *os.File) error { return debug.SetCrashOutput(f, debug.CrashOptions{}) },
-			LowMemory:      a.memory.Limit.NearKill,
+			LowMemory:      ru.memory.Limit.NearKill,
 		},
 	}
 	store := rulerStore{
-		Querier:    a.querier,
-		Writer:     ruleresults.New(a.distributor),
-		recent:     a.recentMetrics,
+		Querier:    ru.read.querier,
+		Writer:     ruleresults.New(ru.write.distributor),
+		recent:     ru.self.recentMetrics,
 		ownCommits: selfmonitoring.NewCommitGate(),
 	}
-	a.onClose(func() error {
+	ru.onClose(func() error {
 		store.ownCommits.Wait()
 		return nil
 	})
 
-	a.ruler, err = ruler.New(a.cfg.Ruler.Evaluation, opts, a.rules, a.rulerCluster, store, a.notifier, a.limits,
-		a.now, a.logger("ruler"), a.reg)
+	ru.ruler, err = ruler.New(ru.cfg.Ruler.Evaluation, opts, ru.rules, ru.rulerCluster, store, ru.notifier, ru.limits,
+		ru.now, ru.logger("ruler"), ru.reg)
 	if err != nil {
 		return nil, err
 	}
-	rulercluster.HandleRuler(a.members, a.ruler, a.ruleStore.IsLost)
+	rulercluster.HandleRuler(ru.members, ru.ruler, ru.ruleStore.IsLost)
 
-	a.watch("rule groups", a.ruler.CheckGroups)
-	a.watch("stopped rules", a.ruler.CheckStoppedRules)
-	a.watch("stored rules", a.ruleStore.CheckLost)
-	a.probe("alertmanager", 0, a.notifier.HealthCheck())
-	return a.ruler.Service(), nil
+	ru.watch("rule groups", ru.ruler.CheckGroups)
+	ru.watch("stopped rules", ru.ruler.CheckStoppedRules)
+	ru.watch("stored rules", ru.ruleStore.CheckLost)
+	ru.probe("alertmanager", 0, ru.notifier.HealthCheck())
+	return ru.ruler.Service(), nil
 }
 
 // buildPushgateway builds the Pushgateway API. The ruler serves it, because it can both read and write.
-func buildPushgateway(a *App) (*service.Service, error) {
-	a.pushgateway = pushgateway.New(a.distributor, a.querier.Scan, a.guardedBucket, a.limits, a.inflight, a.accounts,
-		a.rulerCluster.Owns, a.logger("pushgateway"), a.reg)
-	return service.NewService("pushgateway", service.Phases{Running: a.pushgateway.Run}), nil
+func (ru *rulerRole) buildPushgateway() (*service.Service, error) {
+	ru.pushgateway = pushgateway.New(ru.write.distributor, ru.read.querier.Scan, ru.guardedBucket, ru.limits,
+		ru.inflight, ru.accounts, ru.rulerCluster.Owns, ru.logger("pushgateway"), ru.reg)
+	return service.NewService("pushgateway", service.Phases{Running: ru.pushgateway.Run}), nil
+}
+
+// pushgatewayRoutes returns the routes of the Pushgateway API.
+func (ru *rulerRole) pushgatewayRoutes() (table []route) {
+	for _, path := range []string{"/metrics/job/", "/metrics/job@base64/"} {
+		r := newRoute("PUT POST DELETE", path, ru.writeAccess, ru.pushgateway)
+		table = append(table, r.WithBodyLimit(inflight.Streamed))
+	}
+	return table
 }
 
 // rulerStore implements ruler.Store. Rules read through the querier and write through the

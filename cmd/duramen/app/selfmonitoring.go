@@ -3,8 +3,6 @@ package app
 import (
 	"context"
 	"flag"
-	"net"
-	"os"
 	"time"
 
 	"github.com/prometheus/prometheus/model/rulefmt"
@@ -12,10 +10,25 @@ import (
 	"github.com/prometheus/prometheus/rules"
 
 	"github.com/duramendb/duramen/admin/selfmonitoring"
+	"github.com/duramendb/duramen/admin/usageseries"
 	alerts "github.com/duramendb/duramen/deploy/prometheus"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/tenant"
 )
+
+// selfMonitor stores the metrics of Duramen itself, and the usage and data health of its tenants.
+type selfMonitor struct {
+	shared
+
+	ingest *ingesterRole
+	write  *distributorRole
+	read   *querierRole
+	rule   *rulerRole
+
+	recentMetrics alertInputs
+	usageRecorder *usageseries.Recorder
+	tenantAlerts  map[string]bool // names of the built-in alerts that a tenant may see
+}
 
 // selfMonitoringConfig configures how Duramen stores the metrics about itself. It is the
 // own_metrics section of the configuration file.
@@ -42,8 +55,8 @@ func (c *Config) selfMonitoring() bool {
 	return !c.clustered() && c.hasRole(roleDistributor) && c.OwnMetrics.Enabled
 }
 
-func buildSelfMonitoring(a *App) (*service.Service, error) {
-	return selfmonitoring.New(a.reg, a.distributor, a.instanceLabel, a.logger("own metrics"), a.reg), nil
+func (m *selfMonitor) buildSelfMonitoring() (*service.Service, error) {
+	return selfmonitoring.New(m.reg, m.write.distributor, m.instanceLabel, m.logger("own metrics"), m.reg), nil
 }
 
 // evaluatesBundledAlerts reports whether this process keeps the metrics for the alerts in alerts.yml.
@@ -68,19 +81,19 @@ type alertInputs interface {
 }
 
 // builtInAlerts returns the rule groups of the system tenant.
-func (a *App) builtInAlerts() ([]rulefmt.RuleGroup, error) {
+func (c *Config) builtInAlerts() ([]rulefmt.RuleGroup, error) {
 	onUsage, err := alerts.UsageAlerts()
-	if err != nil || !a.cfg.evaluatesBundledAlerts() {
+	if err != nil || !c.evaluatesBundledAlerts() {
 		return onUsage, err
 	}
-	groups, err := a.cfg.bundledAlerts()
+	groups, err := c.bundledAlerts()
 	return append(groups, onUsage...), err
 }
 
 // buildRecentMetrics builds the in-memory store from which the built-in alerts read their input
 // series.
-func buildRecentMetrics(a *App) (*service.Service, error) {
-	groups, err := a.cfg.bundledAlerts()
+func (m *selfMonitor) buildRecentMetrics() (*service.Service, error) {
+	groups, err := m.cfg.bundledAlerts()
 	if err != nil {
 		return nil, err
 	}
@@ -88,24 +101,24 @@ func buildRecentMetrics(a *App) (*service.Service, error) {
 	if err != nil {
 		return nil, err
 	}
-	a.recentMetrics = recent
-	if a.cfg.clustered() {
-		recent.Serve(a.members)
-		a.recentMetrics = selfmonitoring.NewCluster(recent, a.members, a.now)
+	m.recentMetrics = recent
+	if m.cfg.clustered() {
+		recent.Serve(m.members)
+		m.recentMetrics = selfmonitoring.NewCluster(recent, m.members, m.now)
 	}
-	return recent.Service(a.reg, a.healthMetrics, a.instanceLabel, a.logger("own metrics")), nil
+	return recent.Service(m.reg, m.healthMetrics, m.instanceLabel, m.logger("own metrics")), nil
 }
 
 // firingBuiltInAlerts returns the names of the self-monitoring alerts that are firing. It omits
 // their labels, which may contain tenant IDs.
-func (a *App) firingBuiltInAlerts() (names []string) {
-	if a.ruler == nil || a.recentMetrics == nil {
+func (m *selfMonitor) firingBuiltInAlerts() (names []string) {
+	if m.rule.ruler == nil || m.recentMetrics == nil {
 		return nil
 	}
-	for _, group := range a.ruler.Groups(selfmonitoring.Tenant) {
+	for _, group := range m.rule.ruler.Groups(selfmonitoring.Tenant) {
 		for _, rule := range group.Rules {
 			for _, alert := range rule.Alerts {
-				if a.recentMetrics.Covers(rule.Query, a.now()) && alert.State == rules.StateFiring.String() {
+				if m.recentMetrics.Covers(rule.Query, m.now()) && alert.State == rules.StateFiring.String() {
 					names = append(names, rule.Name)
 					break
 				}
@@ -117,19 +130,9 @@ func (a *App) firingBuiltInAlerts() (names []string) {
 
 // instanceLabel returns the instance label of the own metrics. A single node uses its HTTP address,
 // as Prometheus would. A cluster member uses its instance ID.
-func (a *App) instanceLabel() string {
-	if a.cfg.clustered() {
-		return a.instanceID
+func (m *selfMonitor) instanceLabel() string {
+	if m.cfg.clustered() {
+		return m.instanceID
 	}
-	return a.httpHostPort()
-}
-
-// httpHostPort returns the host:port of the HTTP server. A wildcard host is replaced with the host
-// name, so that the result identifies this machine.
-func (a *App) httpHostPort() string {
-	host, port, _ := net.SplitHostPort(a.http.Address()) // The server is already listening.
-	if name, err := os.Hostname(); err == nil && net.ParseIP(host).IsUnspecified() {
-		host = name
-	}
-	return net.JoinHostPort(host, port)
+	return m.httpHostPort()
 }

@@ -86,7 +86,7 @@ func TestStoreGatewayAddressesAreRejected(t *testing.T) {
 func TestComponentOrderOfEachTarget(t *testing.T) {
 	names := func(args ...string) string {
 		var list []string
-		for _, p := range wiring(testConfig(t.TempDir(), args...)) {
+		for _, p := range newRoles(&processCore{cfg: testConfig(t.TempDir(), args...)}).wiring() {
 			list = append(list, p.name)
 		}
 		rest, ok := strings.CutPrefix(strings.Join(list, ", "),

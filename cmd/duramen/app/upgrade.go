@@ -15,11 +15,11 @@ const componentFormat = "format level"
 // versions have stopped, so an attempt to upgrade zone by zone changes nothing and can be rolled back.
 //
 // Package membership raises the level of the bucket.
-func buildFormatUpgrade(a *App) (*service.Service, error) {
+func (c *clusterMember) buildFormatUpgrade() (*service.Service, error) {
 	const pollInterval = 20 * time.Millisecond
 	return service.NewService(componentFormat, service.Phases{Starting: func(ctx context.Context) error {
-		for a.ring != nil && a.dataDir.FormatLevel() < a.build.FormatLevel {
-			blocker := a.ring.CheckProtocols()
+		for c.ring != nil && c.dataDir.FormatLevel() < c.build.FormatLevel {
+			blocker := c.ring.CheckProtocols()
 			if blocker == nil {
 				break
 			}
@@ -27,6 +27,6 @@ func buildFormatUpgrade(a *App) (*service.Service, error) {
 				return fmt.Errorf("%w: %w", blocker, err)
 			}
 		}
-		return a.dataDir.RaiseFormatLevel(a.build.FormatLevel)
+		return c.dataDir.RaiseFormatLevel(c.build.FormatLevel)
 	}}), nil
 }

@@ -40,7 +40,7 @@ type whoamiResponse struct {
 
 // serveWhoami serves GET /api/v1/whoami. The web UI uses the response to decide which features to
 // show.
-func (a *App) serveWhoami(w http.ResponseWriter, r *http.Request) {
+func (a *access) serveWhoami(w http.ResponseWriter, r *http.Request) {
 	credential := auth.FromContext(r.Context())
 	res := whoamiResponse{
 		whoamiCredential: describeCredential(credential),
