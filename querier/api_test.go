@@ -205,7 +205,7 @@ func normalize(t testing.TB, body []byte, unordered bool) string {
 	}
 	out, err := json.Marshal(v)
 	require.NoError(t, err)
-	return string(out)
+	return querytest.WithoutSampleCount(string(out))
 }
 
 type request struct {

@@ -41,7 +41,6 @@ func (r *retryingQuery) evaluateArrays(ctx context.Context, s *parser.EvalStmt, 
 
 	plan := eval.NewPlan(s, e.res.SubqueryStep)
 	plan.OrderSensitive, running.plan, running.querier = running.orderSensitive, plan, querier
-	plan.ObserveAnnotations = running.observeAnnotations
 	plan.MaxPadding = r.state.slot.lane.memoryClasses.large / 4
 	source := querier.withSplitting(ctx, querier.arraySource(ctx, arena), r.String(), s)
 	matrix, err := plan.Evaluate(ctx, source, e.cfg.MaxSamples)

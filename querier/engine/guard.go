@@ -11,7 +11,6 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/prometheus/promql/parser"
-	"github.com/prometheus/prometheus/util/annotations"
 
 	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/querier/eval"
@@ -50,8 +49,6 @@ type evaluation struct {
 	orderSensitive map[*parser.AggregateExpr]bool
 	// whole is the statement with all steps of the query. It is nil unless only a range of them is evaluated.
 	whole *parser.EvalStmt
-	// observeAnnotations is the field of eval.Plan.
-	observeAnnotations func(annotations.Annotations)
 
 	// remainder is the cost of the part that the Prometheus engine evaluates. It is nil until the engine starts.
 	remainder *cost

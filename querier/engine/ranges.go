@@ -3,14 +3,12 @@ package engine
 import (
 	"context"
 	"errors"
-	"maps"
 	"slices"
 	"time"
 
 	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/prometheus/prometheus/storage"
-	"github.com/prometheus/prometheus/util/annotations"
 	"github.com/prometheus/prometheus/util/stats"
 
 	"github.com/duramendb/duramen/querier/eval/array"
@@ -58,8 +56,6 @@ type rangeEvaluation struct {
 
 	promQL *promql.Engine
 	steps  resultcache.Steps
-	// countsAnnotations is true if the count in a timed annotation can be reproduced. See onlyCall.
-	countsAnnotations bool
 
 	joined resultcache.Result // only Matrix is used
 	notes  runAnnotations
@@ -92,7 +88,6 @@ func (r *retryingQuery) evaluateInRanges(ctx context.Context, promQL *promql.Eng
 	defer cancel()
 
 	n.steps, _ = stepsOf(s)
-	n.notes.steps, n.countsAnnotations = n.steps, onlyCall(s.Expr, "histogram_quantile") != nil
 	err := q.checkLengths(ctx, s)
 	if err == nil {
 		err = n.evaluateAll(ctx)
@@ -190,44 +185,21 @@ func nextLength(length int64, used resultcache.Usage, maxBytes int64, maxSamples
 // add evaluates the steps that follow the joined result, and adds them to it. It changes nothing if these steps
 // exceed a limit.
 func (n *rangeEvaluation) add(ctx context.Context, run resultcache.Steps) (resultcache.Usage, error) {
-	// Arrays report the first step with a timed annotation, which saves evaluating that step again.
-	var ofFirstStep []resultcache.TimedAnnotation
-	result, found, used := n.evaluateRun(ctx, run, func(ofStep annotations.Annotations) {
-		if ofFirstStep == nil {
-			ofFirstStep, _ = resultcache.ExtractTimedAnnotations(maps.Clone(ofStep))
-		}
-	})
+	result, found, used := n.evaluateRun(ctx, run)
 	matrix, err := result.Matrix()
 	if err == nil {
 		upToRun := resultcache.Steps{Start: n.steps.Start, End: run.End, Step: run.Step}
 		n.joined.Matrix = n.joined.Join(upToRun, []resultcache.Piece{{Steps: run, Matrix: matrix}})
+		n.notes.add(result.Warnings, found)
 	}
 	n.discardSeries()
-	if err != nil {
-		return used, err
-	}
-
-	n.notes.add(run, result.Warnings, found, func(t int64) ([]resultcache.TimedAnnotation, bool) {
-		if !n.countsAnnotations {
-			return nil, true
-		}
-		if ofFirstStep != nil {
-			return ofFirstStep, true
-		}
-		first, again, _ := n.evaluateRun(ctx, resultcache.Steps{Start: t, End: t, Step: run.Step}, nil)
-		n.discardSeries()
-		if err = first.Err; exceedsMemory(err) {
-			err = errIndivisible
-		}
-		return again, err == nil
-	})
 	return used, err
 }
 
 // evaluateRun evaluates consecutive steps. It moves the timed annotations out of the result. The result is valid
 // until the caller calls discardSeries, which it must do.
 func (n *rangeEvaluation) evaluateRun(
-	ctx context.Context, run resultcache.Steps, observe func(annotations.Annotations),
+	ctx context.Context, run resultcache.Steps,
 ) (result *promql.Result, found []resultcache.TimedAnnotation, used resultcache.Usage) {
 	// Preparing the query for all steps resolves start(), end(), range() and step().
 	if err := n.prepareAgain(n.promQL); err != nil {
@@ -238,9 +210,7 @@ func (n *rangeEvaluation) evaluateRun(
 	// If Start equals End, Prometheus omits the warning about sort in a range query.
 	s.Start, s.End = time.UnixMilli(run.Start), time.UnixMilli(min(max(run.End, run.Start+1), n.steps.End))
 
-	running := &evaluation{
-		cost: n.estimate(), orderSensitive: orderSensitive(s.Expr), whole: &whole, observeAnnotations: observe,
-	}
+	running := &evaluation{cost: n.estimate(), orderSensitive: orderSensitive(s.Expr), whole: &whole}
 	if err := running.cost.checkMemory(n.state.slot.memoryLimit()); err != nil {
 		return &promql.Result{Err: err}, nil, used
 	}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -155,7 +156,13 @@ func TestRangesOfStepsEqualOneEvaluation(t *testing.T) {
 			`sum(g * g) + on () group_left () (late or early or label_replace(late, "a", "b", "", ""))`,
 		} {
 			t.Run(name+"/"+expr, func(t *testing.T) {
-				requireSameOutcome(t, rangeQuery(t, whole, Options{}, expr), rangeQuery(t, small, Options{}, expr))
+				want, got := rangeQuery(t, whole, Options{}, expr), rangeQuery(t, small, Options{}, expr)
+				for _, infos := range [][]string{want.infos, got.infos} {
+					for i := 0; name == "engine" && i < len(infos); i++ {
+						infos[i] = querytest.WithoutSampleCount(infos[i])
+					}
+				}
+				requireSameOutcome(t, want, got)
 			})
 		}
 	}
@@ -168,11 +175,33 @@ func TestRangesOfStepsRankGroupsWithoutTies(t *testing.T) {
 		rangeQuery(t, newRangeEngine(db, rangeSlotBytes, tenant.Values{}, nil), Options{}, expr))
 }
 
-// Without such an annotation, the differential test would compare two empty lists.
-func TestRangesOfStepsReportMonotonicity(t *testing.T) {
-	e := newRangeEngine(openPods(t), rangeSlotBytes, tenant.Values{}, nil)
-	got := rangeQuery(t, e, Options{}, `histogram_quantile(0.9, b_bucket)`)
-	require.Contains(t, fmt.Sprint(got.infos), "monotonicity")
+// In an instant query, the count of Prometheus' engine is correct.
+func TestMonotonicityAnnotationCountsEachSampleOnce(t *testing.T) {
+	const expr = `histogram_quantile(0.9, b_bucket)`
+	count := func(infos []string) (n int) {
+		for _, info := range infos {
+			_, rest, _ := strings.Cut(info, ", over ")
+			_, err := fmt.Sscan(rest, &n)
+			require.NoError(t, err, info)
+		}
+		return n
+	}
+
+	db, want := openPods(t), 0
+	reference := newRangeEngine(db, 0, tenant.Values{}, func(c *testSetup) { c.EnableArrayEvaluation = false })
+	for at := now.Add(-200 * time.Minute); !at.After(now); at = at.Add(time.Minute) {
+		query, err := reference.NewQuery(Options{}).NewInstantQuery(tenantContext(t, tenantID), nil, expr, at)
+		require.NoError(t, err)
+		_, infos := query.Exec(tenantContext(t, tenantID)).Warnings.AsStrings(expr, 0, 0)
+		want += count(infos)
+		query.Close()
+	}
+	require.Greater(t, want, 1)
+
+	for _, slotBytes := range []int64{0, rangeSlotBytes} {
+		got := rangeQuery(t, newRangeEngine(db, slotBytes, tenant.Values{}, nil), Options{}, expr)
+		require.Equal(t, want, count(got.infos))
+	}
 }
 
 func TestResultOfRangesIsCached(t *testing.T) {

@@ -152,11 +152,8 @@ func (r *cachedQuery) refresh(ctx context.Context, s *cacheInputs, old *resultca
 		return nil
 	}
 
-	n := &partialEvaluation{query: r, inputs: s, notes: runAnnotations{steps: r.steps, dated: dated}}
+	n := &partialEvaluation{query: r, inputs: s, notes: runAnnotations{dated: dated}}
 	defer n.close()
-	for _, d := range dated {
-		d.AddTo(&n.notes.merged, d.Maxt, r.steps)
-	}
 	for _, run := range runs {
 		if !n.add(ctx, run) {
 			return nil
@@ -196,14 +193,11 @@ type partialEvaluation struct {
 // add evaluates the range query for the given consecutive steps, and appends the result to
 // n.pieces. It returns false if the evaluation fails.
 func (n *partialEvaluation) add(ctx context.Context, run resultcache.Steps) bool {
-	evaluateStep := func(t int64) ([]resultcache.TimedAnnotation, bool) {
-		result, found := n.evaluate(ctx, t, t)
-		return found, result != nil
-	}
 	result, found := n.evaluate(ctx, run.Start, run.End)
-	if result == nil || !n.notes.add(run, result.Warnings, found, evaluateStep) {
+	if result == nil {
 		return false
 	}
+	n.notes.add(result.Warnings, found)
 	matrix, err := result.Matrix()
 	n.pieces = append(n.pieces, resultcache.Piece{Steps: run, Matrix: matrix})
 	return err == nil

@@ -24,6 +24,7 @@ import (
 	"github.com/duramendb/duramen/internal/samplemerge"
 	"github.com/duramendb/duramen/querier/eval/array"
 	"github.com/duramendb/duramen/querier/eval/leaf"
+	"github.com/duramendb/duramen/test/querytest"
 	"github.com/duramendb/duramen/test/samples"
 	"github.com/duramendb/duramen/test/testseed"
 )
@@ -200,7 +201,8 @@ func (q testQuery) format(r *promql.Result) string {
 	warnings, infos := r.Warnings.AsStrings(q.text, 0, 0)
 	slices.Sort(warnings)
 	slices.Sort(infos)
-	return strings.Join(lines, "\n") + fmt.Sprintf("\nwarnings %q infos %q", warnings, infos)
+	return strings.Join(lines, "\n") +
+		querytest.WithoutSampleCount(fmt.Sprintf("\nwarnings %q infos %q", warnings, infos))
 }
 
 // db adds a sample querier to a chunk queryable.

@@ -75,18 +75,7 @@ func histogramQuantile(call *parser.Call, q float64) operator {
 			return nil, err
 		}
 
-		// At each step, the engine merges all annotations of the call into the result again. That
-		// changes the count in the text of the annotation about monotonicity.
-		var ofCall annotations.Annotations
-		for step := 0; len(x.annotations) > 0 && step < m.Grid.Steps(); step++ {
-			if err := e.pace(0); err != nil {
-				return nil, err
-			}
-			if e.ObserveAnnotations != nil {
-				e.ObserveAnnotations(x.annotations[step])
-			}
-			m.Warnings.Merge(ofCall.Merge(x.annotations[step]))
-		}
+		m.Warnings.Merge(x.annotations)
 		return e.dropNames(m)
 	}
 }
@@ -94,20 +83,8 @@ func histogramQuantile(call *parser.Call, q float64) operator {
 // quantiles holds the state of one evaluation of histogram_quantile.
 type quantiles struct {
 	q           float64
-	position    posrange.PositionRange          // of the operand
-	annotations map[int]annotations.Annotations // by step
-}
-
-// annotationBytes is the estimated memory of the annotations of one step.
-const annotationBytes = 600
-
-// annotate records the annotations that one histogram causes at a step.
-func (x *quantiles) annotate(step int, added annotations.Annotations) {
-	if x.annotations == nil {
-		x.annotations = map[int]annotations.Annotations{}
-	}
-	all := x.annotations[step]
-	x.annotations[step] = all.Merge(added)
+	position    posrange.PositionRange // of the operand
+	annotations annotations.Annotations
 }
 
 // native replaces the native histograms in m with their quantiles.
@@ -115,14 +92,11 @@ func (x *quantiles) native(e *evaluation, m *array.Matrix) error {
 	if slices.ContainsFunc(m.Rows, func(r array.Row) bool { return slices.ContainsFunc(r.Values, array.IsValue) }) {
 		return unsupportedError("classic and native histograms")
 	}
-	err := e.reduceHistograms(m, histogramCost, func(step int, h *histogram.FloatHistogram) float64 {
+	return e.reduceHistograms(m, histogramCost, func(_ int, h *histogram.FloatHistogram) float64 {
 		quantile, added := promql.HistogramQuantile(x.q, h, "", x.position)
-		if len(added) > 0 {
-			x.annotate(step, added)
-		}
+		x.annotations.Merge(added)
 		return quantile
 	})
-	return cmp.Or(err, e.arena.Spend(annotationBytes*int64(len(x.annotations))))
 }
 
 // bucket is one series of a classic histogram.
@@ -241,16 +215,10 @@ func (x *quantiles) fill(e *evaluation, dst []float64, buckets []bucket, g array
 
 		var minBucket, maxBucket, maxDiff float64
 		dst[step], forced, _, minBucket, maxBucket, maxDiff = promql.BucketQuantile(x.q, narrow(x.q, counts))
-		if !forced {
-			continue
+		if forced {
+			x.annotations.Add(annotations.NewHistogramQuantileForcedMonotonicityInfo(
+				"", x.position, g.At(step), minBucket, maxBucket, maxDiff))
 		}
-		if x.annotations[step] == nil {
-			if err := e.arena.Spend(annotationBytes); err != nil {
-				return err
-			}
-		}
-		x.annotate(step, annotations.New().Add(annotations.NewHistogramQuantileForcedMonotonicityInfo(
-			"", x.position, g.At(step), minBucket, maxBucket, maxDiff)))
 	}
 	return nil
 }

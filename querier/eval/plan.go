@@ -17,7 +17,6 @@ import (
 
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/promql/parser"
-	"github.com/prometheus/prometheus/util/annotations"
 
 	"github.com/duramendb/duramen/chunkstore/rollup"
 	"github.com/duramendb/duramen/internal/delta"
@@ -57,9 +56,6 @@ type Plan struct {
 	// MaxPadding may be set before Evaluate. It limits the bytes that are spent on padding sparse rows.
 	// Prometheus' engine evaluates an operator that would exceed it. Zero means no limit.
 	MaxPadding int64
-	// ObserveAnnotations may be set before Evaluate. It receives the annotations of histogram_quantile at each
-	// step in turn, before they are merged. It must neither modify nor retain them.
-	ObserveAnnotations func(annotations.Annotations)
 	// Parts is set by Evaluate. It lists the largest subexpressions that were evaluated over arrays,
 	// and the subexpressions that could not be, with the innermost first.
 	Parts []Part

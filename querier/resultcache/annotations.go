@@ -17,17 +17,6 @@ type TimedAnnotation struct {
 	annotation error // never modified
 }
 
-// countedSteps is the number of steps at the end of a range query that must be evaluated, rather
-// than read from the cache, to get the same annotations as an uncached query.
-//
-// This works around a Prometheus bug. The monotonicity annotation of histogram_quantile includes a
-// sample count, which the engine wrongly doubles at every step. After 64 doublings, a step's
-// contribution has overflowed out of the 64-bit count, so only the last 64 steps matter.
-//
-// If the bug is fixed, countedSteps and NeedsFirstStep become unnecessary, and AddTo only has to
-// merge annotations.
-const countedSteps = 64
-
 // ExtractTimedAnnotations removes from annos, and returns, the PromQL annotations that carry a time
 // range. Currently, only the annotation about forced monotonicity in histogram_quantile has such a
 // range. The ok result is false if a time range cannot be read.
@@ -47,28 +36,9 @@ func ExtractTimedAnnotations(annos annotations.Annotations) (timed []TimedAnnota
 	return timed, true
 }
 
-// AddTo adds a PromQL annotation from one part of a range query to annos, the annotations of the
-// whole query. upTo is the end time of that part, and s holds the steps of the whole query.
-func (d TimedAnnotation) AddTo(annos *annotations.Annotations, upTo int64, s Steps) {
-	var alone annotations.Annotations
-	anno := cloneAnnotation(d.annotation) // merging modifies the annotation
-	// Like Prometheus' engine, merge the annotation again for each later step, so that the count in
-	// its text matches an uncached evaluation.
-	for range 1 + min((s.End-upTo)/s.Step, countedSteps) {
-		alone.Add(anno)
-	}
-	annos.Merge(alone)
-}
-
-// NeedsFirstStep reports whether the occurrence count in the PromQL annotation d needs correcting.
-// The count can be wrong if a query result is assembled from several time ranges. To correct it,
-// the caller must re-evaluate the first query step that raised d. The "existing" argument holds the
-// annotations of the other time ranges.
-func (d TimedAnnotation) NeedsFirstStep(s Steps, existing []TimedAnnotation) bool {
-	// Prometheus' engine counts the first affected step of an evaluation only half. That needs
-	// correcting if an annotation from another time range starts earlier.
-	return d.Mint+countedSteps*s.Step > s.End && slices.ContainsFunc(existing,
-		func(o TimedAnnotation) bool { return o.Mint < d.Mint })
+// AddTo merges the annotation of one part of a range query into annos, the annotations of the whole query.
+func (d TimedAnnotation) AddTo(annos *annotations.Annotations) {
+	annos.Add(cloneAnnotation(d.annotation)) // Merging modifies the annotation.
 }
 
 // stillValid reports whether a cached PromQL annotation (a warning or info message) can be reused
@@ -76,9 +46,7 @@ func (d TimedAnnotation) NeedsFirstStep(s Steps, existing []TimedAnnotation) boo
 // again instead of reading them from the cache. An annotation that overlaps one of them cannot be
 // reused.
 func (d TimedAnnotation) stillValid(s Steps, runs []Steps) bool {
-	// The annotation must lie within the query range. It must also end before the last countedSteps
-	// steps, because these steps determine the count in its text.
-	return s.Start <= d.Mint && d.Maxt+countedSteps*s.Step <= s.End &&
+	return s.Start <= d.Mint && d.Maxt <= s.End &&
 		!slices.ContainsFunc(runs, func(run Steps) bool { return run.Start <= d.Maxt && d.Mint <= run.End })
 }
 

@@ -142,7 +142,7 @@ func (a *Result) SplitsLongRanges(s Steps) bool {
 // minSplitLength returns the minimum length, in milliseconds, of the sub-ranges into which an
 // outdated part of a cached query result is split for re-evaluation. Shorter sub-ranges are not
 // worth evaluating separately.
-func (s Steps) minSplitLength() int64 { return max(maxMergeGap, countedSteps*s.Step) }
+func (s Steps) minSplitLength() int64 { return max(maxMergeGap, 64*s.Step) }
 
 // mergeNearby sorts the given step ranges and merges the ranges that overlap or are separated by a
 // small gap. It reuses the memory of its argument.

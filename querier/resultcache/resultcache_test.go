@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
-	"regexp"
 	"slices"
 	"testing"
 
@@ -105,10 +104,6 @@ func TestCachedEvaluationMatchesFullEvaluation(t *testing.T) {
 	}
 	text := func(notes annotations.Annotations) []string {
 		_, infos := notes.AsStrings("query", 0, 0) // AsStrings modifies the annotations
-		for i := range infos {
-			// The tests of package querier check the count.
-			infos[i] = regexp.MustCompile("over .* samples").ReplaceAllString(infos[i], "")
-		}
 		return infos
 	}
 	computed, requested, reused := int64(0), int64(0), 0
@@ -135,7 +130,7 @@ func TestCachedEvaluationMatchesFullEvaluation(t *testing.T) {
 			runs, dated := a.Outdated(s, content())
 			reused += len(dated)
 			for _, d := range dated {
-				d.AddTo(&notes, s.End, s)
+				d.AddTo(&notes)
 			}
 			for i, run := range runs {
 				require.True(t, s.Start <= run.Start && run.Start <= run.End && run.End <= s.End &&
@@ -145,7 +140,7 @@ func TestCachedEvaluationMatchesFullEvaluation(t *testing.T) {
 				pieces = append(pieces, Piece{run, m})
 				found, _ := ExtractTimedAnnotations(more)
 				for _, d := range found {
-					d.AddTo(&notes, s.End, s)
+					d.AddTo(&notes)
 					dated = append(dated, d)
 				}
 				computed += run.Count()

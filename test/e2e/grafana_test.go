@@ -25,6 +25,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/e2e/processtest"
+	"github.com/duramendb/duramen/test/querytest"
 )
 
 // grafanaCall is an HTTP request of the kind that Grafana sends, parsed from testdata/grafana.txt.
@@ -198,7 +199,7 @@ func normalizeBody(t *testing.T, c grafanaCall, body string) string {
 	}
 	out, err := json.MarshalIndent(v, "", " ")
 	require.NoError(t, err)
-	return string(out)
+	return querytest.WithoutSampleCount(string(out))
 }
 
 // requireEqualFederation checks that Duramen and Prometheus return the same /federate responses, in

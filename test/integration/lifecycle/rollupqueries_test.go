@@ -10,11 +10,13 @@ import (
 	"time"
 
 	"github.com/prometheus/prometheus/promql"
+	"github.com/prometheus/prometheus/storage"
 	v1 "github.com/prometheus/prometheus/web/api/v1"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/querier/storage/tiered"
+	"github.com/duramendb/duramen/test/querytest"
 )
 
 // query is a range query, or an instant query at the time end if step is 0. Times are in milliseconds.
@@ -117,7 +119,7 @@ func (e *rollupEnv) daysRead() map[string]float64 {
 }
 
 // evaluate returns the body of the response of a Prometheus server that has the given samples.
-func (e *rollupEnv) evaluate(q query, samples sampleLists) []byte {
+func (e *rollupEnv) evaluate(q query, samples storage.Queryable) []byte {
 	var (
 		t, end   = e.w.t, time.UnixMilli(q.end)
 		prepared promql.Query
@@ -153,5 +155,5 @@ func (e *rollupEnv) normalize(body []byte) string {
 		lines = append(lines, strings.ReplaceAll(string(series), "],[", "],\n["))
 	}
 	slices.Sort(lines)
-	return strings.Join(lines, "\n")
+	return querytest.WithoutSampleCount(strings.Join(lines, "\n"))
 }
