@@ -5,9 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
-	"strings"
 	"testing"
-	"time"
 
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/storage"
@@ -15,7 +13,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/matchfilter"
-	"github.com/duramendb/duramen/test/cputime"
 	"github.com/duramendb/duramen/test/testseed"
 )
 
@@ -90,13 +87,45 @@ func TestFilteredMatchersSelectTheSameAsPrometheus(t *testing.T) {
 	}
 }
 
+// countingContext is canceled after 100 calls of Err, or when a read starts to watch Done.
+type countingContext struct {
+	context.Context //nolint:containedctx // This type is a context.
+
+	cancel context.CancelFunc
+	calls  int
+}
+
+func (c *countingContext) Done() <-chan struct{} {
+	c.cancel()
+	return c.Context.Done()
+}
+
+func (c *countingContext) Err() error {
+	if c.calls++; c.calls > 100 {
+		c.cancel()
+	}
+	return c.Context.Err()
+}
+
+func TestIndexMatchesNoValueAfterCancellation(t *testing.T) {
+	db, _ := openDB(t, "")
+	ix, err := matchingBlock{db.Head()}.Index()
+	require.NoError(t, err)
+	ctx, cancel := context.WithCancel(t.Context())
+	matched := 0
+	p := ix.PostingsForLabelMatching(ctx, "v", func(string) bool {
+		cancel()
+		matched++
+		return true
+	})
+	require.ErrorIs(t, p.Err(), context.Canceled)
+	require.Equal(t, 1, matched)
+}
+
+// A read checks its context before each of the 120 values. Prometheus checks it only after 128 values.
 func TestMatchingStopsAfterCancellation(t *testing.T) {
-	prefix := strings.Repeat("a", 4000)
-	db, opener := openDB(t, prefix)
+	db, opener := openDB(t, "")
 	slow := labels.MustNewMatcher(labels.MatchRegexp, "v", `(?:.*.?){30}[#%]`)
-	began := cputime.Used()
-	slow.Matches(prefix)
-	perValue := cputime.Used() - began
 
 	for name, read := range map[string]func(context.Context, storage.ChunkQuerier) error{
 		"series": func(ctx context.Context, q storage.ChunkQuerier) error {
@@ -116,15 +145,14 @@ func TestMatchingStopsAfterCancellation(t *testing.T) {
 		for _, times := range timeRanges[:4] {
 			q, err := opener.Open(db, times[0], times[1], nil)
 			require.NoError(t, err)
-			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Millisecond)
-			began := cputime.Used()
+			inner, cancel := context.WithCancel(t.Context())
+			ctx := &countingContext{Context: inner, cancel: cancel}
 			err = read(ctx, q)
-			used := cputime.Used() - began
 			cancel()
 
 			require.NoError(t, q.Close())
-			require.ErrorIs(t, err, context.DeadlineExceeded, "%s in %v", name, times)
-			require.Less(t, used, 50*perValue, "%s in %v", name, times)
+			require.ErrorIs(t, err, context.Canceled, "%s in %v", name, times)
+			require.Less(t, ctx.calls, 110, "%s in %v", name, times)
 		}
 	}
 }

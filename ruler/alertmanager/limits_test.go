@@ -171,7 +171,9 @@ func TestCostOfFiringAlerts(t *testing.T) {
 		resend(5)
 		cores := (cputime.Used() - before).Minutes() / 5
 		w.t.Logf("%d firing alerts take %.3f cores on all replicas together", count, cores)
-		require.Less(w.t, cores, 0.05)
+		if testseed.Long() { // The suite alertmanager runs alone.
+			require.Less(w.t, cores, 0.05)
+		}
 		require.Len(w.t, requests.Ops(), 5*Replicas, "resends cause no request")
 		w.expect(0)
 	}, withDisks, func(w *world) {
