@@ -151,7 +151,7 @@ func TestPowerFailure(t *testing.T) {
 		result, warnings, err := b.running().query("m", history)
 		require.NoError(w.t, err)
 		require.NotEmpty(w.t, warnings)
-		require.Error(w.t, cl.ledger.check(result, cl.ledger.acknowledged()), "the power failure lost no sample")
+		require.Error(w.t, cl.ledger.check(result, cl.ledger.Required(nil)), "the power failure lost no sample")
 	})
 }
 

@@ -70,7 +70,7 @@ func (c *cluster) checkRule() {
 			c.violate("rule evaluations are missing before %s", r.Timestamp.Time().UTC())
 		}
 		want := 0
-		for _, t := range c.ledger.acknowledged() {
+		for _, t := range c.ledger.Required(nil) {
 			if r.Timestamp.Add(-ruleInterval) < t && t <= r.Timestamp {
 				want += seriesCount
 			}

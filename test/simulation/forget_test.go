@@ -148,7 +148,7 @@ func TestDistributorCutOffWithForgottenIngester(t *testing.T) {
 		a.kill()
 		cl.await(func() error {
 			result, _, err := c.running().query("m", history)
-			return errors.Join(err, cl.ledger.check(result, cl.ledger.acknowledged()))
+			return errors.Join(err, cl.ledger.check(result, cl.ledger.Required(nil)))
 		})
 	})
 }

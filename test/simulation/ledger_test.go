@@ -1,68 +1,54 @@
 package simulation
 
 import (
+	"errors"
 	"fmt"
-	"slices"
 	"sync"
-	"time"
 
 	"github.com/prometheus/common/model"
+
+	"github.com/duramendb/duramen/test/ledger"
 )
 
 // seriesCount is the number of series in each write. All have the same timestamp.
 const seriesCount = 16
 
-// ledger records the writes to one cluster. It is safe for concurrent use.
-type ledger struct {
+// writeLog records the writes to one cluster by their timestamps. It is safe for concurrent use.
+type writeLog struct {
+	ledger.Ledger[model.Time]
+
 	value float64 // of all samples; it differs between clusters
 
-	mu    sync.Mutex
-	sent  []model.Time // in ascending order
-	acked []model.Time
+	mu   sync.Mutex
+	last model.Time
 }
 
 // send returns the timestamp of a new write.
-func (l *ledger) send() model.Time {
+func (l *writeLog) send() model.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	t := model.Now()
-	if n := len(l.sent); n > 0 {
-		t = max(t, l.sent[n-1]+1)
+	l.last = max(model.Now(), l.last+1)
+	l.Send(l.last)
+	return l.last
+}
+
+// check compares each series of a result with the ledger.
+func (l *writeLog) check(result model.Matrix, required []model.Time) error {
+	if len(required) > 0 && len(result) != seriesCount {
+		return fmt.Errorf("%d of %d series, without a warning", len(result), seriesCount)
 	}
-	l.sent = append(l.sent, t)
-	return t
-}
-
-func (l *ledger) acknowledge(t model.Time) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.acked = append(l.acked, t)
-}
-
-func (l *ledger) acknowledged() []model.Time {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return slices.Clone(l.acked)
-}
-
-// check returns an error if a result lacks a required sample, repeats a sample, or has one that was not sent.
-func (l *ledger) check(result model.Matrix, required []model.Time) error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	found := map[model.Time]int{}
 	for _, series := range result {
+		var times []model.Time
 		for i, s := range series.Values {
-			_, sent := slices.BinarySearch(l.sent, s.Timestamp)
-			if !sent || float64(s.Value) != l.value || i > 0 && s.Timestamp <= series.Values[i-1].Timestamp {
+			if float64(s.Value) != l.value || i > 0 && s.Timestamp < times[i-1] {
 				return fmt.Errorf("%s has the unexpected sample %s", series.Metric, s)
 			}
-			found[s.Timestamp]++
+			times = append(times, s.Timestamp)
 		}
-	}
-	for _, t := range required {
-		if found[t] != seriesCount {
-			return fmt.Errorf("%d of %d samples of %s, without a warning", found[t], seriesCount,
-				t.Time().UTC().Format(time.TimeOnly))
+		if err := l.Check(times, required); errors.Is(err, ledger.ErrMissing) {
+			return fmt.Errorf("%s: %w, without a warning", series.Metric, err)
+		} else if err != nil {
+			return fmt.Errorf("%s: %w", series.Metric, err)
 		}
 	}
 	return nil

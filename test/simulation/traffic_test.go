@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"slices"
 	"strconv"
 	"sync/atomic"
 	"time"
@@ -22,7 +21,7 @@ var errWarning = errors.New("the result has a warning")
 
 // traffic is the state of a cluster's clients.
 type traffic struct {
-	ledger                    ledger
+	ledger                    writeLog
 	writeTargets, readTargets atomic.Pointer[[]*member]
 	endTraffic                context.CancelFunc
 
@@ -97,7 +96,7 @@ func (c *cluster) write(p *process) error {
 	}
 	err := p.push(series...)
 	if err == nil {
-		c.ledger.acknowledge(t)
+		c.ledger.Acknowledge(t)
 	}
 	return err
 }
@@ -105,7 +104,7 @@ func (c *cluster) write(p *process) error {
 // read checks one response against the ledger. It returns an error if the response reports a problem.
 func (c *cluster) read(p *process, read reader, window time.Duration) error {
 	start := readEnd().Add(-window)
-	required := slices.DeleteFunc(c.ledger.acknowledged(), func(t model.Time) bool { return t <= start })
+	required := c.ledger.Required(func(t model.Time) bool { return t > start })
 	result, warnings, err := read(p, "m", window)
 	if err != nil {
 		return err

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/test/e2e/client"
+	"github.com/duramendb/duramen/test/ledger"
 )
 
 // errWrong marks a response that claims to be complete, but differs from the ledger.
@@ -61,7 +62,7 @@ func (w *world) compareQuery(expr string, start, end, step int64) error {
 
 // compareQueries compares the server's result for expr with the result of reference over the ledger.
 func (w *world) compareQueries(expr, reference string, start, end, step int64) error {
-	q, err := w.engine.NewRangeQuery(w.t.Context(), queryable(toMatrix(w.visible())), nil, reference,
+	q, err := w.engine.NewRangeQuery(w.t.Context(), ledger.Queryable(toSeries(w.visible())), nil, reference,
 		time.UnixMilli(start), time.UnixMilli(end), time.Duration(step)*time.Millisecond)
 	require.NoError(w, err)
 	defer q.Close()

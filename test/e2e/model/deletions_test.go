@@ -25,6 +25,7 @@ func (w *world) delete(d *deletion) {
 	m := w.manifest()
 	d.id, w.requiredVersion = m.LastDeletion(), m.Version
 	w.deletions = append(w.deletions, d)
+	w.ledger.Delete(d)
 }
 
 // cancel cancels a deletion. A range that the compactor has erased may keep some samples, so cancel
@@ -65,7 +66,7 @@ func (w *world) deleteForCorrection(increase float64) []sample {
 	d := w.randomDeletion()
 	d.mint, d.final = pick(w, w.past, w.recent), true
 	d.maxt = min(d.mint+pick(w, 2*hour, 23*hour, 2*day), w.recent+5*hour)
-	corrected := slices.DeleteFunc(w.visible(), func(s sample) bool { return !d.covers(s) })
+	corrected := slices.DeleteFunc(w.visible(), func(s sample) bool { return !d.Covers(s) })
 	if len(corrected) > 0 {
 		w.delete(d)
 	}

@@ -34,7 +34,8 @@ func (w *world) writeDeltas() {
 	for range 1 + w.rnd.IntN(2) {
 		w.retry(func() (client.Response, error) { return w.exportOTLP(body) })
 	}
-	w.record(samples)
+	w.ledger.Acknowledge(samples...)
+	w.wroteDeltas = true
 }
 
 func (w *world) exportOTLP(body string) (client.Response, error) {
@@ -54,7 +55,7 @@ func (w *world) exportOTLP(body string) (client.Response, error) {
 
 // checkDeltas checks that increase returns the sum of the deltas. The result cache serves the first query.
 func (w *world) checkDeltas() {
-	if !slices.ContainsFunc(w.samples, func(s sample) bool { return s.series.metric == deltaMetric }) {
+	if !w.wroteDeltas {
 		return
 	}
 	compare := func(window string, start, end, step int64) {

@@ -43,7 +43,7 @@ func (w *world) writeHABacklog() {
 	for part := range slices.Chunk(standby, pick(w, 3, scrapes)) {
 		w.writeAsReplica("standby", part)
 	}
-	w.record(slices.Concat(before, standby[gapStart:gapEnd], after))
+	w.ledger.Acknowledge(slices.Concat(before, standby[gapStart:gapEnd], after)...)
 }
 
 // writeAsReplica sends the float samples of one series.

@@ -10,6 +10,8 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/storage"
+
+	"github.com/duramendb/duramen/test/ledger"
 )
 
 // seriesID identifies a series by its metric name and the value of its label i. The metric h has histograms.
@@ -39,8 +41,6 @@ type sample struct {
 	series seriesID
 	t      int64
 	v      float64
-	// firstDeletion is the index of the first deletion of the ledger that can cover the sample.
-	firstDeletion int
 }
 
 type deletion struct {
@@ -52,13 +52,13 @@ type deletion struct {
 	compacted  bool // true if the compactor has run since the request
 }
 
-func (d *deletion) covers(s sample) bool {
+func (d *deletion) Covers(s sample) bool {
 	return !d.canceled && d.selector.matches(s.series) && d.mint <= s.t && s.t <= d.maxt
 }
 
-// ledger records the acknowledged samples, and the requests that remove samples.
-type ledger struct {
-	samples   []sample
+// history records the acknowledged samples, and the requests that remove samples.
+type history struct {
+	ledger    ledger.Ledger[sample]
 	deletions []*deletion
 	// The retention rule expires the samples of this selector before this time.
 	expired       selector
@@ -66,11 +66,8 @@ type ledger struct {
 }
 
 // visible returns the samples that queries must return.
-func (l *ledger) visible() []sample {
-	return slices.DeleteFunc(slices.Clone(l.samples), func(s sample) bool {
-		return s.t < l.expiredBefore && l.expired.matches(s.series) ||
-			slices.ContainsFunc(l.deletions[s.firstDeletion:], func(d *deletion) bool { return d.covers(s) })
-	})
+func (h *history) visible() []sample {
+	return h.ledger.Required(func(s sample) bool { return s.t >= h.expiredBefore || !h.expired.matches(s.series) })
 }
 
 // toMatrix groups samples into series, sorted by labels and time.
@@ -94,28 +91,9 @@ func toMatrix(samples []sample) promql.Matrix {
 
 func compareSeries(a, b promql.Series) int { return labels.Compare(a.Metric, b.Metric) }
 
-// queryable lets Prometheus' engine read m.
-func queryable(m promql.Matrix) storage.Queryable {
-	selectSeries := func(_ bool, _ *storage.SelectHints, matchers ...*labels.Matcher) storage.SeriesSet {
-		return &matrixSet{SeriesSet: storage.EmptySeriesSet(), rest: slices.DeleteFunc(slices.Clone(m),
-			func(s promql.Series) bool { return !labels.Selector(matchers).Matches(s.Metric) })}
+func toSeries(samples []sample) (series []storage.Series) {
+	for _, s := range toMatrix(samples) {
+		series = append(series, promql.NewStorageSeries(s))
 	}
-	return &storage.MockQueryable{MockQuerier: &storage.MockQuerier{SelectMockFunction: selectSeries}}
-}
-
-type matrixSet struct {
-	storage.SeriesSet
-
-	current promql.Series
-	rest    promql.Matrix
-}
-
-func (s *matrixSet) At() storage.Series { return promql.NewStorageSeries(s.current) }
-
-func (s *matrixSet) Next() bool {
-	if len(s.rest) == 0 {
-		return false
-	}
-	s.current, s.rest = s.rest[0], s.rest[1:]
-	return true
+	return series
 }

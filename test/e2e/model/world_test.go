@@ -45,7 +45,7 @@ const (
 // world is a server, its bucket and its ledger. It implements require.TestingT, so that a failure ends
 // only the story, which the test can then shrink.
 type world struct {
-	ledger
+	history
 
 	t       *testing.T
 	failure string
@@ -56,6 +56,7 @@ type world struct {
 	past, recent int64
 	batches      int64 // number of generated batches of samples
 	wroteCurrent bool  // true once a sample had the current time
+	wroteDeltas  bool
 
 	store      *s3test.Server
 	proxy      *faultproxy.Proxy // between the server and the store

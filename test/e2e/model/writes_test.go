@@ -9,8 +9,6 @@ import (
 
 	"github.com/oklog/ulid/v2"
 	"github.com/prometheus/prometheus/prompb"
-	"github.com/prometheus/prometheus/promql"
-	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/tsdb"
 	"github.com/stretchr/testify/require"
 
@@ -51,23 +49,12 @@ func (w *world) write(samples []sample) {
 	body, err := request.Marshal()
 	require.NoError(w, err)
 	w.retry(func() (client.Response, error) { return w.client.Push(w.t.Context(), client.V1, body) })
-	w.record(samples)
-}
-
-func (w *world) record(samples []sample) {
-	for _, s := range samples {
-		s.firstDeletion = len(w.deletions)
-		w.samples = append(w.samples, s)
-	}
+	w.ledger.Acknowledge(samples...)
 }
 
 // createBlock writes a local block whose ULID has the given time. Only later deletions cover its samples.
 func (w *world) createBlock(samples []sample, createdAt int64) (string, ulid.ULID) {
-	var series []storage.Series
-	for _, s := range toMatrix(samples) {
-		series = append(series, promql.NewStorageSeries(s))
-	}
-	dir, err := tsdb.CreateBlock(series, w.t.TempDir(), 30*day, slog.New(slog.DiscardHandler))
+	dir, err := tsdb.CreateBlock(toSeries(samples), w.t.TempDir(), 30*day, slog.New(slog.DiscardHandler))
 	require.NoError(w, err)
 	meta, err := block.ReadMeta(dir)
 	require.NoError(w, err)
@@ -79,7 +66,7 @@ func (w *world) createBlock(samples []sample, createdAt int64) (string, ulid.ULI
 	renamed := filepath.Join(filepath.Dir(dir), id.String())
 	require.NoError(w, os.Rename(dir, renamed))
 
-	w.record(samples)
+	w.ledger.Acknowledge(samples...)
 	return renamed, id
 }
 

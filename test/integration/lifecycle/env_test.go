@@ -21,6 +21,7 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/ledger"
 )
 
 const (
@@ -30,7 +31,7 @@ const (
 	ingesterWindow = 11 * time.Hour
 )
 
-// testEnv is a node with its clock and bucket, and a model of the samples that queries must return.
+// testEnv is a node with its clock and bucket, and a ledger of the samples that queries must return.
 type testEnv struct {
 	t       testing.TB
 	rnd     *rand.Rand
@@ -39,7 +40,7 @@ type testEnv struct {
 	state   storeState
 	hooks   *hooks
 	limits  tenant.LimitsSource // A change takes effect when the node restarts.
-	model   *model
+	written ledger.Ledger[point]
 	node    *node
 	dir     string
 	crashes int
@@ -50,7 +51,7 @@ type testEnv struct {
 
 func newTestEnv(t testing.TB, seed uint64, s store) *testEnv {
 	w := &testEnv{
-		t: t, rnd: rand.New(rand.NewPCG(seed, 0)), clock: newClock(), hooks: &hooks{}, model: newModel(),
+		t: t, rnd: rand.New(rand.NewPCG(seed, 0)), clock: newClock(), hooks: &hooks{},
 		store: s, dir: filepath.Join(t.TempDir(), "0"), limits: tenant.StaticLimits(tenant.DefaultValues()),
 	}
 	w.node = startNode(t, w.dir, w.store.bucket, w.clock, w.hooks, w.limits)
@@ -110,7 +111,8 @@ func (w *testEnv) push(ps []point) {
 		r ingesterapi.PushResult
 	)
 	for _, p := range ps {
-		b.Floats = append(b.Floats, ingesterapi.Float{T: p.t, V: w.model.send(p)})
+		w.written.Send(p)
+		b.Floats = append(b.Floats, ingesterapi.Float{T: p.t, V: p.value()})
 		b.Series = append(b.Series, ingesterapi.Series{Labels: seriesLabels(p.series), FloatsEnd: len(b.Floats)})
 	}
 	if err := w.send(&b, &r); err != nil {
@@ -132,7 +134,7 @@ func (w *testEnv) push(ps []point) {
 	if r.Floats != len(acked) {
 		w.t.Errorf("push: ingester stored %d samples, but %d were not rejected", r.Floats, len(acked))
 	}
-	w.model.ack(acked)
+	w.written.Acknowledge(acked...)
 }
 
 // isFutureError reports whether err is the retryable rejection of a sample in ps that is far in the future.
@@ -175,8 +177,8 @@ func (w *testEnv) pushLate() {
 func (w *testEnv) pushAgain() {
 	var ps []point
 	for range 1 + w.rnd.IntN(20) {
-		if n := w.model.size(); n > 0 {
-			ps = append(ps, w.model.nth(w.rnd.IntN(n)))
+		if acked := w.written.Required(nil); len(acked) > 0 {
+			ps = append(ps, acked[w.rnd.IntN(len(acked))])
 		}
 	}
 	w.logStep("push %d again", len(ps))
@@ -246,7 +248,7 @@ func (w *testEnv) coverage() ingesterapi.Coverage {
 	return coverage
 }
 
-// check runs queries and compares their results with the model. It queries all time, a random
+// check runs queries and compares their results with the ledger. It queries all time, a random
 // range, and the recent range that does not need the bucket. Each range is read both as samples and
 // as chunks.
 func (w *testEnv) check() {
@@ -272,15 +274,15 @@ func (w *testEnv) check() {
 	}
 }
 
-// query runs one query and compares the result with the model. The result may or may not contain
+// query runs one query and compares the result with the ledger. The result may or may not contain
 // samples that are sent concurrently.
 func (w *testEnv) query(mint, maxt int64, chunked bool) error {
-	must := w.model.acknowledged(mint, maxt)
+	must := w.written.Required(func(p point) bool { return mint <= p.t && p.t <= maxt })
 	got, err := w.read(mint, maxt, chunked)
 	if err != nil {
 		return err
 	}
-	return w.model.verify(got, must, mint, maxt)
+	return w.verify(got, must, mint, maxt)
 }
 
 func (w *testEnv) read(mint, maxt int64, chunked bool) (got map[point]uint64, err error) {

@@ -1,8 +1,6 @@
 package lifecycle
 
 import (
-	"context"
-	"maps"
 	"math"
 	"slices"
 	"time"
@@ -14,7 +12,8 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"github.com/prometheus/prometheus/tsdb/chunks"
 	"github.com/prometheus/prometheus/tsdb/tsdbutil"
-	"github.com/prometheus/prometheus/util/annotations"
+
+	"github.com/duramendb/duramen/test/ledger"
 )
 
 // Lengths of time in milliseconds.
@@ -96,6 +95,11 @@ type deletion struct {
 	selector
 	id         uint64
 	mint, maxt int64
+	canceled   bool
+}
+
+func (d *deletion) Covers(p point) bool {
+	return !d.canceled && d.mint <= p.t && p.t <= d.maxt && d.matches(p.series)
 }
 
 // retention keeps the series of a selector for some milliseconds. 0 means forever.
@@ -104,48 +108,31 @@ type retention struct {
 	keep int64
 }
 
-// ledger determines which samples queries must see. It shares no code with the storage.
-type ledger struct {
-	// exempt has an entry for each written sample. Deletions up to this ID do not apply to the sample,
-	// because it was backfilled after them.
-	exempt     map[point]uint64
-	deletions  []deletion
+// history determines which samples queries must see.
+type history struct {
+	ledger.Ledger[point]
+
+	deletions  []*deletion // without the canceled deletions
 	lastID     uint64      // The ID of the newest deletion, even if it was canceled.
 	retentions []retention // The first match applies. The last entry matches every series.
 }
 
-// add records samples. Earlier deletions apply only if the samples are not new, such as those of a late block.
-func (l *ledger) add(points []point, isNew bool) {
-	for _, p := range points {
-		if _, known := l.exempt[p]; isNew {
-			l.exempt[p] = l.lastID
-		} else if !known {
-			l.exempt[p] = 0
-		}
-	}
-}
-
-func (l *ledger) survives(p point, now int64) bool {
-	r := l.retentions[slices.IndexFunc(l.retentions, func(r retention) bool { return r.matches(p.series) })]
-	if r.keep > 0 && p.t < now-r.keep {
-		return false
-	}
-	return !slices.ContainsFunc(l.deletions, func(d deletion) bool {
-		return d.mint <= p.t && p.t <= d.maxt && d.id > l.exempt[p] && d.matches(p.series)
-	})
-}
-
 // surviving returns the samples that are neither deleted nor expired at the time now.
-func (l *ledger) surviving(now int64) sampleLists {
-	return samplesOf(slices.DeleteFunc(slices.Collect(maps.Keys(l.exempt)),
-		func(p point) bool { return !l.survives(p, now) }))
+func (h *history) surviving(now int64) storage.Queryable {
+	points := h.Required(func(p point) bool {
+		r := h.retentions[slices.IndexFunc(h.retentions, func(r retention) bool { return r.matches(p.series) })]
+		return r.keep == 0 || p.t >= now-r.keep
+	})
+	var series []storage.Series
+	for i, samples := range samplesOf(points) {
+		series = append(series, storage.NewListSeries(ledgerSeries[i], samples))
+	}
+	return ledger.Queryable(series)
 }
 
-// sampleLists holds the samples of each of ledgerSeries in time order. It implements storage.Queryable.
-type sampleLists [][]chunks.Sample
-
-func samplesOf(points []point) sampleLists {
-	times, lists := make([][]int64, len(ledgerSeries)), make(sampleLists, len(ledgerSeries))
+// samplesOf returns the samples of each of ledgerSeries in time order.
+func samplesOf(points []point) [][]chunks.Sample {
+	times, lists := make([][]int64, len(ledgerSeries)), make([][]chunks.Sample, len(ledgerSeries))
 	for _, p := range points {
 		times[p.series] = append(times[p.series], p.t)
 	}
@@ -157,34 +144,3 @@ func samplesOf(points []point) sampleLists {
 	}
 	return lists
 }
-
-func (l sampleLists) Querier(int64, int64) (storage.Querier, error) {
-	return listQuerier{storage.NoopQuerier(), l}, nil
-}
-
-type listQuerier struct {
-	storage.Querier
-	lists sampleLists
-}
-
-func (q listQuerier) Select(
-	_ context.Context, _ bool, _ *storage.SelectHints, matchers ...*labels.Matcher,
-) storage.SeriesSet {
-	set := &listSet{}
-	for i, lset := range ledgerSeries {
-		if !slices.ContainsFunc(matchers, func(m *labels.Matcher) bool { return !m.Matches(lset.Get(m.Name)) }) {
-			set.series = append(set.series, storage.NewListSeries(lset, q.lists[i]))
-		}
-	}
-	return set
-}
-
-type listSet struct {
-	series []storage.Series
-	next   int
-}
-
-func (s *listSet) Next() bool                      { s.next++; return s.next <= len(s.series) }
-func (s *listSet) At() storage.Series              { return s.series[s.next-1] }
-func (*listSet) Err() error                        { return nil }
-func (*listSet) Warnings() annotations.Annotations { return nil }

@@ -25,7 +25,7 @@ import (
 type rollupEnv struct {
 	*cacheEnv
 
-	ledger ledger
+	ledger history
 	engine *promql.Engine
 	oldest int64   // The time of the oldest sample.
 	panels []query // Queries that are repeated after each step, so that the result cache serves them.
@@ -61,10 +61,7 @@ func newRollupEnv(t *testing.T, seed uint64) *rollupEnv {
 		longChunks:   seed%4 == 3,
 	}
 	e.rollups, e.packAfter = time.Hour, time.Duration(seed%2)*time.Hour
-	e.ledger = ledger{
-		exempt:     map[point]uint64{},
-		retentions: []retention{{selector: e.randomSelector()}, {selector: e.randomSelector()}, {}},
-	}
+	e.ledger.retentions = []retention{{selector: e.randomSelector()}, {selector: e.randomSelector()}, {}}
 
 	// Most blocks cover a day. The others are like the blocks of other systems, and may span two weeks.
 	for from, end := e.oldest, w.nowMs()/day*day; from < end; {
@@ -127,7 +124,11 @@ func (e *rollupEnv) addBlock(writer string, from, to int64) {
 	added, err := e.owner.Add(t.Context(), tenantID, b.Entry)
 	require.NoError(t, err)
 	require.False(t, added.Covered)
-	e.ledger.add(points, writer == manifest.UploadWriter)
+	if writer == manifest.UploadWriter {
+		e.ledger.Acknowledge(points...)
+	} else {
+		e.ledger.AcknowledgeLate(points...)
+	}
 	e.w.logStep("add block from %s for [%s, %s)", writer, formatTime(from), formatTime(to))
 }
 
@@ -184,7 +185,7 @@ func (e *rollupEnv) push(from int64) {
 	}
 	require.NoError(e.w.t, e.w.send(&b, &r))
 	require.Empty(e.w.t, r.Rejected)
-	e.ledger.add(points, true)
+	e.ledger.Acknowledge(points...)
 	e.changed, e.oldestPushed = from, min(e.oldestPushed, from)
 	e.w.logStep("push an hour from %s", formatTime(from))
 }
@@ -208,7 +209,7 @@ func (e *rollupEnv) replaceDay() {
 }
 
 func (e *rollupEnv) delete(mint, maxt int64, urgent bool) {
-	d := deletion{selector: e.randomSelector(), mint: mint, maxt: min(maxt, e.w.nowMs())}
+	d := &deletion{selector: e.randomSelector(), mint: mint, maxt: min(maxt, e.w.nowMs())}
 	recorded, err := e.owner.Delete(e.w.t.Context(), tenantID, manifest.Deletion{
 		Selectors: []string{d.String()}, MinTime: d.mint, MaxTime: d.maxt, Urgent: urgent,
 	})
@@ -216,6 +217,7 @@ func (e *rollupEnv) delete(mint, maxt int64, urgent bool) {
 	if recorded.ID > e.ledger.lastID { // Otherwise, the request repeats an earlier request.
 		d.id, e.ledger.lastID = recorded.ID, recorded.ID
 		e.ledger.deletions = append(e.ledger.deletions, d)
+		e.ledger.Delete(d)
 	}
 	e.changed = oneOf(e, d.mint, d.maxt)
 	e.w.logStep("deletion %d of %s in [%s, %s]", recorded.ID, d, formatTime(d.mint), formatTime(d.maxt))
@@ -228,6 +230,7 @@ func (e *rollupEnv) cancelDeletion() {
 	}
 	d := e.ledger.deletions[n]
 	require.NoError(e.w.t, e.owner.CancelDeletion(e.w.t.Context(), tenantID, d.id))
+	d.canceled = true
 	e.ledger.deletions, e.changed = e.ledger.deletions[:n], d.mint
 	e.w.logStep("cancel deletion %d", d.id)
 }
