@@ -99,21 +99,19 @@ func New(p Process) *API {
 	if p.Bucket != nil {
 		a.estimates = packestimate.NewLimiter(p.Bucket, p.Accounts)
 	}
-	memberrpc.Handle(p.Members, healthMethod, a.reportHealth)
-	memberrpc.Handle(p.Members, tenantUsageMethod, a.reportTenantUsage)
-	memberrpc.Handle(p.Members, dataHealthMethod, a.reportDataHealth)
-	memberrpc.Handle(p.Members, tokensMethod, a.reportTokens)
+	healthMethod.Handle(p.Members, a.reportHealth)
+	tenantUsageMethod.Handle(p.Members, a.reportTenantUsage)
+	dataHealthMethod.Handle(p.Members, a.reportDataHealth)
+	tokensMethod.Handle(p.Members, a.reportTokens)
 	if p.Ingester != nil {
-		memberrpc.Handle(p.Members, unshippedMethod, a.reportUnshipped)
-		memberrpc.Handle(p.Members, deletionsMethod, a.learnDeletions)
-		memberrpc.Handle(p.Members, flushMethod,
-			memberrpc.HTTPHandler(http.MethodPost, p.Ingester.FlushHandler().ServeHTTP))
+		unshippedMethod.Handle(p.Members, a.reportUnshipped)
+		deletionsMethod.Handle(p.Members, a.learnDeletions)
+		flushMethod.Handle(p.Members, memberrpc.HTTPHandler(http.MethodPost, p.Ingester.FlushHandler().ServeHTTP))
 	}
 	if p.Compactor != nil {
-		memberrpc.Handle(p.Members, compactionMethod, a.reportCompaction)
-		memberrpc.Handle(p.Members, compactorStatusMethod,
-			memberrpc.HTTPHandler(http.MethodGet, p.Compactor.ServeStatus))
-		memberrpc.Handle(p.Members, compactorRunMethod, memberrpc.HTTPHandler(http.MethodPost, p.Compactor.ServeRun))
+		compactionMethod.Handle(p.Members, a.reportCompaction)
+		compactorStatusMethod.Handle(p.Members, memberrpc.HTTPHandler(http.MethodGet, p.Compactor.ServeStatus))
+		compactorRunMethod.Handle(p.Members, memberrpc.HTTPHandler(http.MethodPost, p.Compactor.ServeRun))
 	}
 	if p.Queries != nil {
 		a.registerQueryHandlers()

@@ -4,7 +4,6 @@ import (
 	"context"
 	"math"
 	"net/http"
-	"net/url"
 	"strconv"
 	"time"
 
@@ -22,23 +21,22 @@ import (
 // from other instances. Ingesters return the data that they have not uploaded yet, and compactors
 // return their compaction state.
 const (
-	unshippedMethod  memberrpc.Method[ingesterapi.Unshipped] = "unshipped"
-	compactionMethod memberrpc.Method[*compactor.View]       = "compaction"
+	unshippedMethod  memberrpc.Method[string, ingesterapi.Unshipped] = "unshipped"
+	compactionMethod memberrpc.Method[string, *compactor.View]       = "compaction"
 )
 
-func (a *API) reportUnshipped(_ context.Context, params url.Values) (ingesterapi.Unshipped, error) {
-	return a.proc.Ingester.TenantUnshipped(params.Get("tenant"))
+func (a *API) reportUnshipped(_ context.Context, tenantID string) (ingesterapi.Unshipped, error) {
+	return a.proc.Ingester.TenantUnshipped(tenantID)
 }
 
-func (a *API) reportCompaction(_ context.Context, params url.Values) (*compactor.View, error) {
-	return a.proc.Compactor.View(params.Get("tenant")), nil
+func (a *API) reportCompaction(_ context.Context, tenantID string) (*compactor.View, error) {
+	return a.proc.Compactor.View(tenantID), nil
 }
 
 // IngestersMayHold reports whether an ingester has data of a tenant that is not uploaded yet, or has not
 // responded.
 func (a *API) IngestersMayHold(ctx context.Context, tenantID string) bool {
-	responses, missing := memberrpc.CallAll(ctx, a.proc.Members, unshippedMethod, url.Values{"tenant": {tenantID}},
-		ring.RoleIngester)
+	responses, missing := unshippedMethod.CallAll(ctx, a.proc.Members, tenantID, ring.RoleIngester)
 	for _, r := range responses {
 		if r.Value.Series > 0 || len(r.Value.Blocks) > 0 || len(r.Value.Corrupt) > 0 {
 			return true
@@ -94,7 +92,7 @@ func (a *API) inventory(r *http.Request) (*Inventory, error) {
 // data that they have not uploaded yet, and compactors report the compaction status. The second
 // result lists the unreachable instances whose information is missing.
 func (a *API) collectBlockState(ctx context.Context, id string) (compactor.InventoryInput, []memberrpc.Unreachable) {
-	cluster, params := a.proc.Cluster, url.Values{"tenant": {id}}
+	cluster := a.proc.Cluster
 	known := compactor.InventoryInput{DeletionDelay: a.proc.DeletionDelay, Limits: plan.Limits{
 		ShippedUpTo:          cluster.ShippedUpTo(),
 		OutOfOrderTimeWindow: a.proc.Limits.For(id).OutOfOrderTimeWindow,
@@ -109,12 +107,12 @@ func (a *API) collectBlockState(ctx context.Context, id string) (compactor.Inven
 	known.Limits.RollupInterval = a.proc.Limits.For(id).RollupInterval
 	known.Limits.PackAfter = a.proc.Limits.For(id).PackBlocksAfter
 
-	unshipped, missing := memberrpc.CallAll(ctx, a.proc.Members, unshippedMethod, params, ring.RoleIngester)
+	unshipped, missing := unshippedMethod.CallAll(ctx, a.proc.Members, id, ring.RoleIngester)
 	for _, h := range unshipped {
 		known.Unshipped = append(known.Unshipped, compactor.IngesterData{Member: h.Member, Unshipped: h.Value})
 	}
 
-	views, missingCompactors := memberrpc.CallAll(ctx, a.proc.Members, compactionMethod, params, ring.RoleCompactor)
+	views, missingCompactors := compactionMethod.CallAll(ctx, a.proc.Members, id, ring.RoleCompactor)
 	for _, v := range views {
 		if v.Value != nil {
 			known.View = v.Value

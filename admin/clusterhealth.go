@@ -4,9 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
-	"net/url"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -116,9 +114,7 @@ func (a *API) collectHealth(ctx context.Context) (
 		cluster.Members = describeMembers(known.Members, snapshot.Recipients())
 	}
 
-	now := strconv.FormatInt(time.Now().UnixMilli(), 10)
-	responses, cluster.Missing = memberrpc.CallAll(ctx, a.proc.Members, healthMethod,
-		url.Values{callerTimeParam: {now}})
+	responses, cluster.Missing = healthMethod.CallAll(ctx, a.proc.Members, healthRequest{Now: time.Now().UnixMilli()})
 	for i := range cluster.Members {
 		m := &cluster.Members[i]
 		if at := slices.IndexFunc(responses,

@@ -12,14 +12,14 @@ import (
 
 // Names of the RPC methods that forward an HTTP request to the compactor responsible for a tenant.
 const (
-	compactorStatusMethod memberrpc.Method[memberrpc.HTTPResponse] = "compactor status"
-	compactorRunMethod    memberrpc.Method[memberrpc.HTTPResponse] = "compactor run"
+	compactorStatusMethod memberrpc.HTTPMethod = "compactor status"
+	compactorRunMethod    memberrpc.HTTPMethod = "compactor run"
 )
 
 // forwardToOwner returns a handler that forwards a request to the compactor that owns the tenant in
 // the "tenant" parameter. Clients can therefore send the request to any compactor. If this instance
 // is the owner, or if there is no owner, the request goes to the handler passed as local.
-func (a *API) forwardToOwner(method memberrpc.Method[memberrpc.HTTPResponse], local http.HandlerFunc) http.Handler {
+func (a *API) forwardToOwner(method memberrpc.HTTPMethod, local http.HandlerFunc) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		id := r.FormValue("tenant")
 		if a.proc.Gossip == nil || tenant.ValidateID(id) != nil {
@@ -32,7 +32,7 @@ func (a *API) forwardToOwner(method memberrpc.Method[memberrpc.HTTPResponse], lo
 			return
 		}
 
-		response, err := memberrpc.Call(r.Context(), a.proc.Members, owner, method, r.Form)
+		response, err := method.Call(r.Context(), a.proc.Members, owner, r.Form)
 		if err != nil {
 			errkind.WriteError(w, errkind.New(errkind.Unavailable,
 				"tenant %s is owned by compactor %s, which is unreachable: %w", id, owner.ID, err))

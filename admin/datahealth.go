@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"net/http"
-	"net/url"
 	"slices"
 
 	"github.com/duramendb/duramen/admin/datahealth"
@@ -16,11 +15,10 @@ import (
 	"github.com/duramendb/duramen/tenant/auth"
 )
 
-const dataHealthMethod memberrpc.Method[datahealth.Report] = "data-health"
+const dataHealthMethod memberrpc.Method[tenant.Selection, datahealth.Report] = "data-health"
 
-func (a *API) reportDataHealth(_ context.Context, params url.Values) (datahealth.Report, error) {
-	selected, err := parseSelection(params)
-	if err != nil || selected == (tenant.Selection{}) {
+func (a *API) reportDataHealth(_ context.Context, selected tenant.Selection) (datahealth.Report, error) {
+	if err := checkSelection(selected); err != nil || selected == (tenant.Selection{}) {
 		return datahealth.Report{}, cmp.Or[error](err, errkind.New(errkind.Invalid, "select a tenant or a slice"))
 	}
 	report := a.proc.DataHealth(selected)
@@ -38,7 +36,7 @@ func (a *API) ObserveDataHealth(
 ) (datahealth.Observation, []memberrpc.Unreachable) {
 	now := a.proc.Now()
 	o := datahealth.Observation{Now: now, Complete: a.proc.CheckClock(now) == nil, Expect: a.proc.Guard.Expectation}
-	responses, missing := memberrpc.CallAll(ctx, a.proc.Members, dataHealthMethod, selectionParams(selected))
+	responses, missing := dataHealthMethod.CallAll(ctx, a.proc.Members, selected)
 	for _, response := range responses {
 		o.Reports = append(o.Reports, response.Value)
 	}
@@ -90,7 +88,7 @@ func (a *API) DataHealth(ctx context.Context, r *http.Request, tenantID string) 
 
 	selected := tenant.Selection{Tenant: tenantID}
 	o, missing := a.ObserveDataHealth(ctx, selected)
-	collected := a.collectUsage(ctx, selectionParams(selected))
+	collected := a.collectUsage(ctx, usageRequest{Selection: selected})
 	used, missingUsage := collected.tenants, collected.missing
 	if len(missing) == 0 {
 		missing = missingUsage

@@ -2,7 +2,6 @@ package admin
 
 import (
 	"context"
-	"net/url"
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/ring"
@@ -10,17 +9,16 @@ import (
 )
 
 // deletionsMethod makes an ingester read the series deletions of a tenant.
-const deletionsMethod memberrpc.Method[struct{}] = "learn deletions"
+const deletionsMethod memberrpc.Method[string, memberrpc.None] = "learn deletions"
 
-func (a *API) learnDeletions(ctx context.Context, params url.Values) (struct{}, error) {
-	return struct{}{}, a.proc.Ingester.LearnDeletions(ctx, params.Get("tenant"))
+func (a *API) learnDeletions(ctx context.Context, tenantID string) (memberrpc.None, error) {
+	return memberrpc.None{}, a.proc.Ingester.LearnDeletions(ctx, tenantID)
 }
 
 // AnnounceDeletions makes the ingesters read a tenant's series deletions. If it returns nil, every write quorum
 // includes an ingester that knows them. That ingester exposes the replicas that have missed the announcement.
 func (a *API) AnnounceDeletions(ctx context.Context, tenantID string) error {
-	_, missing := memberrpc.CallAll(ctx, a.proc.Members, deletionsMethod, url.Values{"tenant": {tenantID}},
-		ring.RoleIngester)
+	_, missing := deletionsMethod.CallAll(ctx, a.proc.Members, tenantID, ring.RoleIngester)
 	if len(missing) == 0 {
 		return nil
 	}

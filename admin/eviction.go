@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/ring"
-	"github.com/duramendb/duramen/ring/memberrpc"
 )
 
 // evictionCallTimeout bounds the requests to other ingesters, so that CheckEviction returns within
@@ -54,7 +53,7 @@ func (a *API) CheckEviction(ctx context.Context) error {
 func (a *API) otherZonesAcceptWrites(ctx context.Context, snapshot *ring.Ring, self ring.Member) bool {
 	ctx, cancel := context.WithTimeout(ctx, evictionCallTimeout)
 	defer cancel()
-	responses, _ := memberrpc.CallAll(ctx, a.proc.Members, healthMethod, nil, ring.RoleIngester)
+	responses, _ := healthMethod.CallAll(ctx, a.proc.Members, healthRequest{}, ring.RoleIngester)
 
 	accepts := map[string]bool{}
 	for _, r := range responses {

@@ -19,7 +19,7 @@ import (
 )
 
 // flushMethod forwards POST /ingester/flush to an ingester.
-const flushMethod memberrpc.Method[memberrpc.HTTPResponse] = "flush"
+const flushMethod memberrpc.HTTPMethod = "flush"
 
 // Flush is the response of POST /api/v1/flush.
 type Flush struct {
@@ -48,7 +48,7 @@ func (a *API) ServeFlush(w http.ResponseWriter, r *http.Request) {
 		members = snapshot.Recipients(ring.RoleIngester)
 	}
 
-	// The timeout of memberrpc.CallAll is too short for an upload.
+	// The timeout of CallAll is too short for an upload.
 	all := make([]IngesterFlush, len(members))
 	var calls sync.WaitGroup
 	for i, m := range members {
@@ -74,8 +74,7 @@ func (a *API) flush(ctx context.Context, m ring.Member, tenantID string) Ingeste
 		Errors  map[string]string
 		Error   string
 	}
-	response, err := memberrpc.Call(ctx, a.proc.Members, m, flushMethod,
-		url.Values{"tenant": {tenantID}, "wait": {"true"}})
+	response, err := flushMethod.Call(ctx, a.proc.Members, m, url.Values{"tenant": {tenantID}, "wait": {"true"}})
 	if err == nil && response.Status == http.StatusNotFound && tenantID != "" {
 		return IngesterFlush{Member: m.ID} // The ingester is outside the tenant's shard.
 	}

@@ -4,9 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
-	"net/url"
 	"slices"
-	"strconv"
 	"sync"
 	"time"
 
@@ -30,7 +28,7 @@ const (
 )
 
 // healthMethod requests the health of an instance.
-const healthMethod memberrpc.Method[ProcessHealth] = "health"
+const healthMethod memberrpc.Method[healthRequest, ProcessHealth] = "health"
 
 // ProcessHealth is the health that one instance reports about itself.
 type ProcessHealth struct {
@@ -57,15 +55,16 @@ type ProcessHealth struct {
 	RingVersion string `json:"ring_version,omitempty"`
 }
 
-// callerTimeParam is the parameter of healthMethod that carries the caller's current time, in
-// milliseconds since the Unix epoch.
-const callerTimeParam = "now"
+type healthRequest struct {
+	// Now is the caller's time in milliseconds since the Unix epoch, or 0 if the caller does not compare clocks.
+	Now int64
+}
 
 // reportHealth returns the health of this instance. It is the handler of healthMethod.
-func (a *API) reportHealth(ctx context.Context, params url.Values) (ProcessHealth, error) {
+func (a *API) reportHealth(ctx context.Context, request healthRequest) (ProcessHealth, error) {
 	h := ProcessHealth{Started: a.proc.StartTime.UnixMilli()}
-	if callerTime, err := strconv.ParseInt(params.Get(callerTimeParam), 10, 64); err == nil {
-		h.ClockAhead = time.Now().UnixMilli() - callerTime
+	if request.Now != 0 {
+		h.ClockAhead = time.Now().UnixMilli() - request.Now
 	}
 	if a.proc.Gossip != nil {
 		h.RingVersion = versionText(a.proc.Gossip)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"net/http"
-	"net/url"
 	"strconv"
 
 	"github.com/duramendb/duramen/internal/errkind"
@@ -13,28 +12,29 @@ import (
 	"github.com/duramendb/duramen/ring/memberrpc"
 )
 
-// These RPC methods list and stop the queries of other queriers and rulers. A call can include an
-// "id" parameter to select only the running queries with that ID. stopQueriesMethod returns the
-// number of stopped queries.
+// These RPC methods list and stop the queries of other queriers and rulers. stopQueriesMethod returns
+// the number of stopped queries.
 const (
-	runningQueriesMethod memberrpc.Method[[]activity.Running] = "running-queries"
-	topQueriesMethod     memberrpc.Method[[]activity.Heavy]   = "heavy-queries"
-	stopQueriesMethod    memberrpc.Method[int]                = "stop-queries"
+	runningQueriesMethod memberrpc.Method[querySelection, []activity.Running] = "running-queries"
+	topQueriesMethod     memberrpc.Method[string, []activity.Heavy]           = "heavy-queries"
+	stopQueriesMethod    memberrpc.Method[querySelection, int]                = "stop-queries"
 )
+
+// querySelection selects running queries. An empty field matches all queries.
+type querySelection struct{ Tenant, ID string }
 
 // registerQueryHandlers registers the RPC handlers that let other cluster members list and stop the
 // queries of this instance.
 func (a *API) registerQueryHandlers() {
 	queries := a.proc.Queries
-	memberrpc.Handle(a.proc.Members,
-		runningQueriesMethod, func(_ context.Context, p url.Values) ([]activity.Running, error) {
-			return queries.Running(p.Get("tenant"), p.Get("id")), nil
-		})
-	memberrpc.Handle(a.proc.Members, topQueriesMethod, func(_ context.Context, p url.Values) ([]activity.Heavy, error) {
-		return queries.Heavy(p.Get("tenant")), nil
+	runningQueriesMethod.Handle(a.proc.Members, func(_ context.Context, s querySelection) ([]activity.Running, error) {
+		return queries.Running(s.Tenant, s.ID), nil
 	})
-	memberrpc.Handle(a.proc.Members, stopQueriesMethod, func(_ context.Context, p url.Values) (int, error) {
-		return queries.Stop(p.Get("tenant"), p.Get("id")), nil
+	topQueriesMethod.Handle(a.proc.Members, func(_ context.Context, tenantID string) ([]activity.Heavy, error) {
+		return queries.Heavy(tenantID), nil
+	})
+	stopQueriesMethod.Handle(a.proc.Members, func(_ context.Context, s querySelection) (int, error) {
+		return queries.Stop(s.Tenant, s.ID), nil
 	})
 }
 
@@ -47,9 +47,8 @@ type runningQueriesResponse struct {
 // RunningQueries is the ScopedHandler of GET /api/v1/queries. It lists the queries that are running
 // on all queriers and rulers.
 func (a *API) RunningQueries(ctx context.Context, r *http.Request, tenantID string) (any, error) {
-	params := url.Values{"tenant": {tenantID}, "id": {r.FormValue("id")}}
-	responses, missing := memberrpc.CallAll(ctx, a.proc.Members, runningQueriesMethod, params,
-		ring.RoleQuerier, ring.RoleRuler)
+	selected := querySelection{tenantID, r.FormValue("id")}
+	responses, missing := runningQueriesMethod.CallAll(ctx, a.proc.Members, selected, ring.RoleQuerier, ring.RoleRuler)
 	lists := make([][]activity.Running, len(responses))
 	for i, response := range responses {
 		for j := range response.Value {
@@ -80,8 +79,7 @@ func (a *API) TopQueries(ctx context.Context, r *http.Request, tenantID string) 
 		}
 	}
 
-	responses, missing := memberrpc.CallAll(ctx, a.proc.Members, topQueriesMethod, url.Values{"tenant": {tenantID}},
-		ring.RoleQuerier, ring.RoleRuler)
+	responses, missing := topQueriesMethod.CallAll(ctx, a.proc.Members, tenantID, ring.RoleQuerier, ring.RoleRuler)
 	lists := make([][]activity.Heavy, len(responses))
 	for i, response := range responses {
 		lists[i] = response.Value
@@ -94,8 +92,8 @@ func (a *API) TopQueries(ctx context.Context, r *http.Request, tenantID string) 
 // querier or ruler runs it.
 func (a *API) StopQuery(ctx context.Context, r *http.Request, tenantID string) (any, error) {
 	id := r.PathValue("id")
-	responses, missing := memberrpc.CallAll(ctx, a.proc.Members, stopQueriesMethod,
-		url.Values{"tenant": {tenantID}, "id": {id}}, ring.RoleQuerier, ring.RoleRuler)
+	responses, missing := stopQueriesMethod.CallAll(ctx, a.proc.Members, querySelection{tenantID, id},
+		ring.RoleQuerier, ring.RoleRuler)
 	stopped := 0
 	for _, response := range responses {
 		stopped += response.Value

@@ -1,12 +1,9 @@
 package admin
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"net/http"
-	"net/url"
-	"strconv"
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/tenant"
@@ -41,15 +38,10 @@ func optionalTenant(ctx context.Context) (string, error) {
 	return id, err
 }
 
-// selectionParams returns the parameters with which a request to another member selects tenants.
-func selectionParams(s tenant.Selection) url.Values {
-	return url.Values{"tenant": {s.Tenant}, "slice": {strconv.Itoa(s.Slice)}}
-}
-
-func parseSelection(params url.Values) (tenant.Selection, error) {
-	slice, err := strconv.Atoi(cmp.Or(params.Get("slice"), "0"))
-	if err != nil || slice < 0 || slice > tenant.Slices {
-		return tenant.Selection{}, errkind.New(errkind.Invalid, "slice %.20q does not exist", params.Get("slice"))
+// checkSelection validates a selection that another member has sent.
+func checkSelection(s tenant.Selection) error {
+	if s.Slice < 0 || s.Slice > tenant.Slices {
+		return errkind.New(errkind.Invalid, "slice %d does not exist", s.Slice)
 	}
-	return tenant.Selection{Tenant: params.Get("tenant"), Slice: slice}, nil
+	return nil
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"maps"
 	"net/http"
-	"net/url"
 	"slices"
 	"strconv"
 	"strings"
@@ -25,23 +24,29 @@ import (
 )
 
 // tenantUsageMethod is the RPC method that fetches the per-tenant resource usage from an instance.
-// Its "since" parameter is the duration over which the growth of in-memory series is measured.
-const tenantUsageMethod memberrpc.Method[usage.Report] = "tenant-use"
+const tenantUsageMethod memberrpc.Method[usageRequest, usage.Report] = "tenant-use"
 
-func (a *API) reportTenantUsage(ctx context.Context, params url.Values) (usage.Report, error) {
-	lookback, err := sinceParameter(params)
-	if err != nil {
-		return usage.Report{}, err
-	}
+// defaultLookback is the default of the "since" parameter of GET /api/v1/tenants.
+const defaultLookback = time.Hour
 
-	selected, err := parseSelection(params)
-	if err != nil {
+type usageRequest struct {
+	tenant.Selection
+
+	// Lookback is the duration over which the growth of in-memory series is measured, or 0 for the default.
+	Lookback time.Duration
+	// Label is the name of a label by whose values the active series are counted, or "".
+	Label string
+}
+
+func (a *API) reportTenantUsage(ctx context.Context, request usageRequest) (usage.Report, error) {
+	selected, lookback := request.Selection, cmp.Or(request.Lookback, defaultLookback)
+	if err := checkSelection(selected); err != nil {
 		return usage.Report{}, err
 	}
 
 	var report usage.Report
 	if a.proc.Ingester != nil {
-		since, written, err := a.proc.Ingester.Usage(ctx, selected, lookback, params.Get("label"))
+		since, written, err := a.proc.Ingester.Usage(ctx, selected, lookback, request.Label)
 		if err != nil {
 			return report, err
 		}
@@ -55,7 +60,7 @@ func (a *API) reportTenantUsage(ctx context.Context, params url.Values) (usage.R
 		report.Stored = a.proc.Compactor.Sizes()
 	}
 	if a.proc.Queries != nil {
-		report.Queries = a.proc.Queries.Tenants(params.Get("tenant"))
+		report.Queries = a.proc.Queries.Tenants(selected.Tenant)
 	}
 
 	report.Rejected = slices.DeleteFunc(report.Rejected,
@@ -90,13 +95,15 @@ func (a *API) memoryAccounts(tenantID string, written []ingester.TenantUsage) ma
 	return accounts
 }
 
-// sinceParameter parses the URL parameter "since", the duration over which the growth of in-memory
-// series is measured. The default is one hour.
-func sinceParameter(params url.Values) (time.Duration, error) {
-	lookback, err := duration.Parse(cmp.Or(params.Get("since"), "1h"))
+// parseLookback parses the URL parameter "since". It returns 0 if the parameter is empty.
+func parseLookback(since string) (time.Duration, error) {
+	if since == "" {
+		return 0, nil
+	}
+	lookback, err := duration.Parse(since)
 	if err != nil || lookback <= 0 || lookback > 24*time.Hour {
 		return 0, errkind.New(errkind.Invalid, "parameter since is %q; must be a positive duration of at most 24h",
-			params.Get("since"))
+			since)
 	}
 	return lookback, nil
 }
@@ -133,14 +140,15 @@ func (a *API) Tenants(ctx context.Context, r *http.Request, tenantID string) (an
 		err = errkind.New(errkind.Invalid, "parameter sort is %q; must be one of %s",
 			order, strings.Join(usage.Orders(), ", "))
 	}
+	request := usageRequest{Selection: tenant.Selection{Tenant: tenantID}}
 	if err == nil {
-		_, err = sinceParameter(r.Form)
+		request.Lookback, err = parseLookback(r.FormValue("since"))
 	}
 	if err != nil {
 		return nil, err
 	}
 
-	c := a.collectUsage(ctx, url.Values{"tenant": {tenantID}, "since": {r.FormValue("since")}})
+	c := a.collectUsage(ctx, request)
 	found := usage.Find(c.tenants, r.FormValue("find"))
 	usage.Sort(found, order)
 	return TenantList{
@@ -156,7 +164,7 @@ func (a *API) Tenants(ctx context.Context, r *http.Request, tenantID string) (an
 // it returns the usage that the other instances report, and an error. The error is usage.ErrSizesMissing
 // if the other instances hold all series.
 func (a *API) SliceUsage(ctx context.Context, slice int) ([]*usage.Tenant, error) {
-	c := a.collectUsage(ctx, selectionParams(tenant.Selection{Slice: slice}))
+	c := a.collectUsage(ctx, usageRequest{Selection: tenant.Selection{Slice: slice}})
 	// Some parts of a report, such as the tenants that are being deleted, are not limited to the slice.
 	all := slices.DeleteFunc(c.tenants, func(t *usage.Tenant) bool { return tenant.SliceOf(t.Tenant) != slice })
 	if c.err == nil && len(c.missing) > 0 {
@@ -167,7 +175,7 @@ func (a *API) SliceUsage(ctx context.Context, slice int) ([]*usage.Tenant, error
 
 // ActiveSeriesByLabel counts a tenant's active series in total, and for the largest values of a label.
 func (a *API) ActiveSeriesByLabel(ctx context.Context, tenantID, label string) (ingesterapi.Cardinality, error) {
-	c := a.collectUsage(ctx, url.Values{"tenant": {tenantID}, "label": {label}})
+	c := a.collectUsage(ctx, usageRequest{Selection: tenant.Selection{Tenant: tenantID}, Label: label})
 	t, counts := c.tenants[0], ingesterapi.LabelCardinality{Name: label}
 	for value, n := range t.ByValue {
 		counts.Values = append(counts.Values, ingesterapi.Count{Name: value, Value: uint64(n + 0.5)})
@@ -183,10 +191,10 @@ type collectedUsage struct {
 	err     error // not nil if the counts of series may be too low
 }
 
-// collectUsage requests the usage from all instances. If params selects a tenant, that tenant is the first entry.
-func (a *API) collectUsage(ctx context.Context, params url.Values) collectedUsage {
+// collectUsage requests the usage from all instances. A selected tenant is the first entry.
+func (a *API) collectUsage(ctx context.Context, request usageRequest) collectedUsage {
 	roles := []ring.Role{ring.RoleIngester, ring.RoleDistributor, ring.RoleCompactor, ring.RoleQuerier, ring.RoleRuler}
-	responses, missing := memberrpc.CallAll(ctx, a.proc.Members, tenantUsageMethod, params, roles...)
+	responses, missing := tenantUsageMethod.CallAll(ctx, a.proc.Members, request, roles...)
 	reports := map[string]usage.Report{}
 	for _, response := range responses {
 		reports[response.Member] = response.Value
@@ -197,8 +205,8 @@ func (a *API) collectUsage(ctx context.Context, params url.Values) collectedUsag
 		snapshot = a.proc.Gossip.Ring()
 	}
 	var named []string
-	if tenantID := params.Get("tenant"); tenantID != "" {
-		named = []string{tenantID}
+	if request.Tenant != "" {
+		named = []string{request.Tenant}
 	}
 	c := collectedUsage{missing: missing}
 	c.tenants, c.since = usage.Aggregate(snapshot, reports, a.proc.Limits, named...)

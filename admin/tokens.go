@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"net/http"
-	"net/url"
 	"slices"
 	"time"
 
@@ -15,7 +14,7 @@ import (
 )
 
 const (
-	tokensMethod memberrpc.Method[TokenList] = "tokens"
+	tokensMethod memberrpc.Method[string, TokenList] = "tokens"
 
 	maxListedTokens = 10_000
 	// hashPrefixDigits is enough to find a token in the credentials file.
@@ -54,12 +53,11 @@ func (l *TokenList) normalize() {
 	}
 }
 
-func (a *API) reportTokens(_ context.Context, params url.Values) (list TokenList, _ error) {
+func (a *API) reportTokens(_ context.Context, tenantID string) (list TokenList, _ error) {
 	if a.proc.TokenUses == nil {
 		return list, nil
 	}
 	list.Since = time.Unix(a.proc.TokenUses.Since(), 0).UTC()
-	tenantID := params.Get("tenant")
 	for use := range a.proc.Guard.Tokens() {
 		c := use.Credential
 		if tenantID != "" && !c.Covers(tenantID) {
@@ -85,7 +83,7 @@ func (a *API) ServeTokens(w http.ResponseWriter, r *http.Request) {
 		errkind.WriteError(w, err)
 		return
 	}
-	responses, missing := memberrpc.CallAll(r.Context(), a.proc.Members, tokensMethod, url.Values{"tenant": {tenantID}})
+	responses, missing := tokensMethod.CallAll(r.Context(), a.proc.Members, tenantID)
 	list := TokenList{Tokens: []Token{}, Missing: missing}
 	for _, response := range responses {
 		list.Tokens = append(list.Tokens, response.Value.Tokens...)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"net/url"
 	"slices"
 	"strings"
 	"time"
@@ -17,9 +16,8 @@ import (
 )
 
 const (
-	// queryMethod evaluates each "query" parameter over a member's Recent. The parameter "age" gives the evaluation
-	// time relative to the member's clock, so that a wrong clock cannot hide the member's faults.
-	queryMethod memberrpc.Method[report] = "own metrics"
+	// queryMethod evaluates queries over a member's Recent.
+	queryMethod memberrpc.Method[queryRequest, report] = "own metrics"
 	// maxReportAge is how long the last report stands for a member that does not respond. Otherwise one failed call
 	// would resolve the member's alerts.
 	maxReportAge = 90 * time.Second
@@ -27,6 +25,13 @@ const (
 	// check "peers" reports members without heartbeats.
 	maxSilence = 6 * time.Minute
 )
+
+type queryRequest struct {
+	Queries []string
+	// Age gives the evaluation time relative to the member's clock, so that a wrong clock cannot hide the member's
+	// faults.
+	Age time.Duration
+}
 
 // report holds the results of one member, by query.
 type report map[string][]sample
@@ -43,13 +48,9 @@ type datedReport struct {
 
 // Serve lets the Cluster of any member query r.
 func (r *Recent) Serve(members *memberrpc.Node) {
-	memberrpc.Handle(members, queryMethod, func(ctx context.Context, params url.Values) (report, error) {
-		age, err := time.ParseDuration(params.Get("age"))
-		if err != nil {
-			return nil, err
-		}
-		at, results := time.Now().Add(-age), report{}
-		for _, query := range params["query"] {
+	queryMethod.Handle(members, func(ctx context.Context, request queryRequest) (report, error) {
+		at, results := time.Now().Add(-request.Age), report{}
+		for _, query := range request.Queries {
 			vector, err := r.Query(ctx, query, at)
 			if err != nil {
 				return nil, fmt.Errorf("evaluate %s: %w", query, err)
@@ -133,8 +134,7 @@ func (c *Cluster) Query(ctx context.Context, expr string, at time.Time) (promql.
 
 // collect replaces c.reports. A member that has left the ring is not called, so its alerts resolve.
 func (c *Cluster) collect(ctx context.Context, at time.Time) {
-	responses, missing := memberrpc.CallAll(ctx, c.members, queryMethod,
-		url.Values{"query": c.queries, "age": {c.now().Sub(at).String()}})
+	responses, missing := queryMethod.CallAll(ctx, c.members, queryRequest{c.queries, c.now().Sub(at)})
 	reports := map[string]datedReport{}
 	for _, r := range responses {
 		reports[r.Member] = datedReport{r.Value, at}

@@ -3,9 +3,7 @@ package haaudit
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
-	"net/url"
 	"slices"
 
 	"github.com/duramendb/duramen/internal/ingesterapi"
@@ -13,16 +11,17 @@ import (
 	"github.com/duramendb/duramen/ring/memberrpc"
 )
 
-const probeMethod memberrpc.Method[[]bool] = "probe-series"
+const probeMethod memberrpc.Method[probeRequest, []bool] = "probe-series"
+
+type probeRequest struct {
+	Tenant string
+	Probes []ingesterapi.Probe
+}
 
 // HandleProbes makes an ingester serve the probes of all distributors.
 func HandleProbes(members *memberrpc.Node, probe ProbeFunc) {
-	memberrpc.Handle(members, probeMethod, func(ctx context.Context, params url.Values) ([]bool, error) {
-		var probes []ingesterapi.Probe
-		if err := json.Unmarshal([]byte(params.Get("probes")), &probes); err != nil {
-			return nil, fmt.Errorf("decode probes: %w", err)
-		}
-		return probe(ctx, params.Get("tenant"), probes)
+	probeMethod.Handle(members, func(ctx context.Context, request probeRequest) ([]bool, error) {
+		return probe(ctx, request.Tenant, request.Probes)
 	})
 }
 
@@ -33,12 +32,7 @@ func ProbeIngesters(members *memberrpc.Node) ProbeFunc {
 		if r := members.Ring(); r != nil {
 			quorum = r.Quorum()
 		}
-		encoded, err := json.Marshal(probes)
-		if err != nil {
-			return nil, fmt.Errorf("encode probes: %w", err)
-		}
-		params := url.Values{"tenant": {tenantID}, "probes": {string(encoded)}}
-		responses, failed := memberrpc.CallAll(ctx, members, probeMethod, params, ring.RoleIngester)
+		responses, failed := probeMethod.CallAll(ctx, members, probeRequest{tenantID, probes}, ring.RoleIngester)
 		return mergeResponses(len(probes), responses, failed, quorum)
 	}
 }

@@ -2,14 +2,10 @@ package hapair
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
-	"net/url"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -22,7 +18,7 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-const claimMethod memberrpc.Method[vote] = "ha-claim"
+const claimMethod memberrpc.Method[claim, vote] = "ha-claim"
 
 // sweepTicks is the number of seconds between two calls of Voter.sweep.
 const sweepTicks = 30
@@ -45,30 +41,19 @@ func (e ringElectorate) voters() (_ []ring.Member, quorum int) {
 }
 
 func (e ringElectorate) send(ctx context.Context, voter ring.Member, c claim) (vote, error) {
-	runs, err := json.Marshal(c.Runs)
-	if err != nil {
-		return vote{}, err
-	}
-	return memberrpc.Call(ctx, e.members, voter, claimMethod, url.Values{
-		"tenant": {c.Tenant}, "cluster": {c.Cluster}, "replica": {c.Replica},
-		"runs": {string(runs)}, "elected": {strconv.FormatBool(c.Elected)},
-	})
+	return claimMethod.Call(ctx, e.members, voter, c)
 }
 
-func parseClaim(params url.Values) (c claim, err error) {
-	c.Tenant, c.Cluster, c.Replica = params.Get("tenant"), params.Get("cluster"), params.Get("replica")
-	c.Elected = params.Get("elected") == "true"
+// validate checks a claim from another member.
+func (c claim) validate() error {
 	if c.Cluster == "" || c.Replica == "" || max(len(c.Cluster), len(c.Replica)) > MaxNameBytes {
-		return c, fmt.Errorf("cluster and replica names must have 1 to %d bytes", MaxNameBytes)
+		return fmt.Errorf("cluster and replica names must have 1 to %d bytes", MaxNameBytes)
 	}
-	// The voter keeps the names, which must not keep the whole request in memory.
-	c.Cluster, c.Replica = strings.Clone(c.Cluster), strings.Clone(c.Replica)
-	err = json.Unmarshal([]byte(params.Get("runs")), &c.Runs)
 	isInvalid := func(r run) bool { return r.From > r.To || r != run{clampTime(r.From), clampTime(r.To)} }
 	if len(c.Runs) > maxRuns || slices.ContainsFunc(c.Runs, isInvalid) {
-		err = errors.New("the claim has invalid time ranges")
+		return errors.New("the claim has invalid time ranges")
 	}
-	return c, errors.Join(err, tenant.ValidateID(c.Tenant))
+	return tenant.ValidateID(c.Tenant)
 }
 
 // NewVoterService returns the service that runs an ingester's Voter, and registers its RPC handlers
@@ -83,15 +68,14 @@ func NewVoterService(
 ) *service.Service {
 	v := newVoter(ringHost{node, isDeleting}, dirStore{dir, log}, limits, now, log, reg)
 	v.accounts = accounts
-	memberrpc.Handle(members, claimMethod, func(_ context.Context, params url.Values) (vote, error) {
-		c, err := parseClaim(params)
-		if err != nil {
+	claimMethod.Handle(members, func(_ context.Context, c claim) (vote, error) {
+		if err := c.validate(); err != nil {
 			return vote{}, err
 		}
 		return v.claim(c)
 	})
-	memberrpc.Handle(members, statusMethod, func(_ context.Context, params url.Values) ([]Pair, error) {
-		return v.status(params.Get("tenant")), nil
+	statusMethod.Handle(members, func(_ context.Context, tenantID string) ([]Pair, error) {
+		return v.status(tenantID), nil
 	})
 	return service.NewService("ha voter", service.Phases{
 		Starting: func(context.Context) error { return v.load() },

@@ -3,14 +3,13 @@ package hapair
 import (
 	"cmp"
 	"context"
-	"net/url"
 	"slices"
 
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/memberrpc"
 )
 
-const lossesMethod memberrpc.Method[[]Loss] = "ha-losses"
+const lossesMethod memberrpc.Method[string, []Loss] = "ha-losses"
 
 // maxReportedLosses limits the response of one distributor.
 const maxReportedLosses = 100
@@ -31,8 +30,8 @@ func compareLosses(a, b Loss) int {
 
 // HandleLosses makes a distributor serve its findings to StatusHandler.
 func HandleLosses(members *memberrpc.Node, losses func(tenantID string) []Loss) {
-	memberrpc.Handle(members, lossesMethod, func(_ context.Context, params url.Values) ([]Loss, error) {
-		all := losses(params.Get("tenant"))
+	lossesMethod.Handle(members, func(_ context.Context, tenantID string) ([]Loss, error) {
+		all := losses(tenantID)
 		slices.SortFunc(all, compareLosses)
 		return all[:min(len(all), maxReportedLosses)], nil
 	})
@@ -42,8 +41,7 @@ func HandleLosses(members *memberrpc.Node, losses func(tenantID string) []Loss) 
 func gatherLosses(
 	ctx context.Context, members *memberrpc.Node, tenantID string,
 ) (map[string][]Loss, []memberrpc.Unreachable) {
-	params := url.Values{"tenant": {tenantID}}
-	responses, missing := memberrpc.CallAll(ctx, members, lossesMethod, params, ring.RoleDistributor)
+	responses, missing := lossesMethod.CallAll(ctx, members, tenantID, ring.RoleDistributor)
 	byCluster := map[string][]Loss{}
 	for _, r := range responses {
 		for _, loss := range r.Value {

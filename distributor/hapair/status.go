@@ -4,7 +4,6 @@ import (
 	"context"
 	"maps"
 	"net/http"
-	"net/url"
 	"slices"
 	"sync"
 
@@ -13,7 +12,7 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-const statusMethod memberrpc.Method[[]Pair] = "ha-pairs"
+const statusMethod memberrpc.Method[string, []Pair] = "ha-pairs"
 
 // Pair is the status of one HA pair.
 type Pair struct {
@@ -52,9 +51,7 @@ func StatusHandler(members *memberrpc.Node) http.Handler {
 		reports, errs := make([][]Pair, len(voters)), make([]error, len(voters))
 		var calls sync.WaitGroup
 		for i, m := range voters {
-			calls.Go(func() {
-				reports[i], errs[i] = memberrpc.Call(ctx, members, m, statusMethod, url.Values{"tenant": {id}})
-			})
+			calls.Go(func() { reports[i], errs[i] = statusMethod.Call(ctx, members, m, id) })
 		}
 		losses, unreachable := gatherLosses(ctx, members, id)
 		calls.Wait()

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
@@ -235,16 +234,17 @@ func TestVoterRemovesPairsOfDeletedTenant(t *testing.T) {
 	require.NotContains(t, string(data), "secret")
 }
 
-func TestParseClaimRejectsInvalidParameters(t *testing.T) {
-	for key, value := range map[string]string{
-		"tenant": "../t", "cluster": "", "replica": strings.Repeat("r", MaxNameBytes+1), "runs": `[{"from":2,"to":1}]`,
+func TestValidateRejectsInvalidClaim(t *testing.T) {
+	for field, corrupt := range map[string]func(*claim){
+		"tenant":  func(c *claim) { c.Tenant = "../t" },
+		"cluster": func(c *claim) { c.Cluster = "" },
+		"replica": func(c *claim) { c.Replica = strings.Repeat("r", MaxNameBytes+1) },
+		"runs":    func(c *claim) { c.Runs = []run{{From: 2, To: 1}} },
 	} {
-		params := url.Values{"tenant": {"t"}, "cluster": {"c"}, "replica": {"r"}, "runs": {`[{"from":1,"to":2}]`}}
-		_, err := parseClaim(params)
-		require.NoError(t, err)
-		params.Set(key, value)
-		_, err = parseClaim(params)
-		require.Error(t, err, key)
+		c := claim{Source: Source{Cluster: "c", Replica: "r"}, Tenant: "t", Runs: []run{{From: 1, To: 2}}}
+		require.NoError(t, c.validate())
+		corrupt(&c)
+		require.Error(t, c.validate(), field)
 	}
 }
 

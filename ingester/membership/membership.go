@@ -113,8 +113,8 @@ func New(opts Options) (*Membership, error) {
 	}
 	m.uploaded.Store(&record.Report{})
 	m.storedRun.Store(&record.StoredRun{})
-	memberrpc.Handle(opts.Members, witnessMethod, m.serveWitness)
-	memberrpc.Handle(opts.Members, operatorMethod, memberrpc.HTTPHandler(http.MethodPost, m.serveOperator))
+	witnessMethod.Handle(opts.Members, m.serveWitness)
+	operatorMethod.Handle(opts.Members, memberrpc.HTTPHandler(http.MethodPost, m.serveOperator))
 	return m, errors.Join(m.checkPosition(m.disk.state.Load().self), m.loadPrevious(), m.loadPrepared())
 }
 

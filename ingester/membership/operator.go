@@ -22,7 +22,7 @@ import (
 
 // operatorMethod carries the request of an operator to an ingester, because only ingesters write the
 // record. The parameter "operation" selects the change.
-const operatorMethod memberrpc.Method[memberrpc.HTTPResponse] = "change-membership"
+const operatorMethod memberrpc.HTTPMethod = "change-membership"
 
 // maxParameterBytes allows for the longest instance ID.
 const maxParameterBytes = 255
@@ -69,7 +69,7 @@ func OperatorHandler(op Operation, node *gossip.Node, members *memberrpc.Node) h
 
 		ctx, cancel := context.WithTimeout(r.Context(), 2*bucketTimeout)
 		defer cancel()
-		response, err := memberrpc.Call(ctx, members, target, operatorMethod, params)
+		response, err := operatorMethod.Call(ctx, members, target, params)
 		if err != nil {
 			http.Error(w, fmt.Sprintf("ingester %s: %s; retry, or send the request to an ingester", target.ID, err),
 				http.StatusServiceUnavailable)

@@ -4,9 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"net/url"
 	"slices"
-	"strconv"
 	"time"
 
 	"github.com/duramendb/duramen/ingester/membership/recordstore"
@@ -15,10 +13,18 @@ import (
 	"github.com/duramendb/duramen/ring/record"
 )
 
-// witnessMethod reads the run ID that a witness holds for the disk "disk". If that ID equals the parameter
-// "expected", the witness first replaces it by "run". "witness" is the storage ID of the intended
-// recipient, and "epoch" is the caller's epoch.
-const witnessMethod memberrpc.Method[witnessResponse] = "witness"
+// witnessMethod returns the run ID that a witness holds for a disk.
+const witnessMethod memberrpc.Method[witnessRequest, witnessResponse] = "witness"
+
+type witnessRequest struct {
+	// Witness and Disk are the storage IDs of the intended recipient and of the caller.
+	Witness string `json:"witness"`
+	Disk    string `json:"disk"`
+	Epoch   uint64 `json:"epoch"`
+	// If the stored ID equals Expected, the witness first replaces it by Run.
+	Expected *string `json:"expected,omitempty"`
+	Run      string  `json:"run"`
+}
 
 type witnessResponse struct {
 	Run string `json:"run"`
@@ -31,15 +37,15 @@ const bucketWitness = ""
 
 func (s *state) witnessed(storageID string) string { return cmp.Or(s.Witnessed[storageID], s.Unknown) }
 
-func (m *Membership) serveWitness(_ context.Context, params url.Values) (response witnessResponse, _ error) {
-	s, disk := m.disk.state.Load(), params.Get("disk")
-	if params.Get("witness") != s.StorageID {
+func (m *Membership) serveWitness(_ context.Context, request witnessRequest) (response witnessResponse, _ error) {
+	s, disk := m.disk.state.Load(), request.Disk
+	if request.Witness != s.StorageID {
 		return response, errors.New("the instance has another disk now")
 	}
-	if params.Has("expected") {
+	if request.Expected != nil {
 		if err := m.disk.update(func(s *state) {
-			if s.witnessed(disk) == params.Get("expected") {
-				s.replaceWitnessed(disk, params.Get("run"))
+			if s.witnessed(disk) == *request.Expected {
+				s.replaceWitnessed(disk, request.Run)
 			}
 		}); err != nil {
 			return response, err
@@ -48,8 +54,7 @@ func (m *Membership) serveWitness(_ context.Context, params url.Values) (respons
 	}
 
 	response.Run = s.witnessed(disk)
-	// An invalid epoch counts as 0.
-	if epoch, _ := strconv.ParseUint(params.Get("epoch"), 10, 64); s.Record != nil && s.Record.Epoch > epoch {
+	if s.Record != nil && s.Record.Epoch > request.Epoch {
 		response.Record = s.Record
 	}
 	return response, nil
@@ -185,15 +190,12 @@ func (m *Membership) replaceRunAt(ctx context.Context, witness ring.Member, run 
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	s := m.disk.state.Load()
-	params := url.Values{
-		"witness": {witness.StorageID}, "disk": {s.StorageID}, "run": {run},
-		"epoch": {strconv.FormatUint(s.Record.Epoch, 10)},
-	}
-	response, err := memberrpc.Call(ctx, m.opts.Members, witness, witnessMethod, params)
+	request := witnessRequest{Witness: witness.StorageID, Disk: s.StorageID, Epoch: s.Record.Epoch, Run: run}
+	response, err := witnessMethod.Call(ctx, m.opts.Members, witness, request)
 	found := response.Run
 	if err == nil && found != run {
-		params.Set("expected", found)
-		response, err = memberrpc.Call(ctx, m.opts.Members, witness, witnessMethod, params)
+		request.Expected = &found
+		response, err = witnessMethod.Call(ctx, m.opts.Members, witness, request)
 	}
 
 	switch rec := response.Record; {

@@ -1,7 +1,6 @@
 package membership
 
 import (
-	"net/url"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -40,8 +39,8 @@ func TestTestimonyCount(t *testing.T) {
 func TestWitnessIgnoresDelayedRequest(t *testing.T) {
 	m := &Membership{disk: activeDisk(t)}
 	swap := func(expected, run string) string {
-		response, err := m.serveWitness(t.Context(), url.Values{
-			"witness": {m.disk.dir.StorageID()}, "disk": {"peer"}, "expected": {expected}, "run": {run},
+		response, err := m.serveWitness(t.Context(), witnessRequest{
+			Witness: m.disk.dir.StorageID(), Disk: "peer", Expected: &expected, Run: run,
 		})
 		require.NoError(t, err)
 		require.Equal(t, m.disk.Record(), response.Record)
@@ -57,6 +56,6 @@ func TestWitnessIgnoresDelayedRequest(t *testing.T) {
 	require.NoError(t, m.disk.ReportLoss("test"))
 	require.NotEqual(t, "delayed", swap(unknown, "delayed"))
 
-	_, err := m.serveWitness(t.Context(), url.Values{"witness": {"replaced"}})
+	_, err := m.serveWitness(t.Context(), witnessRequest{Witness: "replaced"})
 	require.ErrorContains(t, err, "another disk")
 }

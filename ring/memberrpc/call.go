@@ -4,7 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"net/url"
+	"fmt"
 	"strings"
 	"sync"
 	"time"
@@ -41,12 +41,12 @@ type Unreachable struct {
 // Unsupported reports whether the member responded, but has no handler for the method.
 func (u Unreachable) Unsupported() bool { return strings.HasPrefix(u.Reason, unsupportedPrefix) }
 
-// CallAll calls method concurrently on the ring members that have one of the given roles (see
+// CallAll calls the method concurrently on the ring members that have one of the given roles (see
 // ring.Ring.Recipients), including this instance. Without a ring, it calls only this instance. It waits
 // up to 5 seconds, and returns the responses and the members that failed, both sorted by instance ID.
-func CallAll[T any](
-	ctx context.Context, n *Node, method Method[T], params url.Values, roles ...ring.Role,
-) (responses []Response[T], missing []Unreachable) {
+func (m Method[In, Out]) CallAll(
+	ctx context.Context, n *Node, request In, roles ...ring.Role,
+) (responses []Response[Out], missing []Unreachable) {
 	ctx, cancel := context.WithTimeout(ctx, callAllTimeout)
 	defer cancel()
 
@@ -54,33 +54,33 @@ func CallAll[T any](
 	if r := n.Ring(); r != nil {
 		members = r.Recipients(roles...)
 	}
-	values, errs := make([]T, len(members)), make([]error, len(members))
+	values, errs := make([]Out, len(members)), make([]error, len(members))
 	var calls sync.WaitGroup
-	for i, m := range members {
-		calls.Go(func() { values[i], errs[i] = Call(ctx, n, m, method, params) })
+	for i, to := range members {
+		calls.Go(func() { values[i], errs[i] = m.Call(ctx, n, to, request) })
 	}
 	calls.Wait()
 
-	for i, m := range members {
+	for i, to := range members {
 		if errs[i] != nil {
-			missing = append(missing, Unreachable{Member: m.ID, Zone: m.Zone, Reason: errs[i].Error()})
+			missing = append(missing, Unreachable{Member: to.ID, Zone: to.Zone, Reason: errs[i].Error()})
 		} else {
-			responses = append(responses, Response[T]{Member: m.ID, Value: values[i]})
+			responses = append(responses, Response[Out]{Member: to.ID, Value: values[i]})
 		}
 	}
 	return responses, missing
 }
 
-// Call sends a request to ring member m and returns its decoded response. It has no timeout other
-// than that of ctx.
-func Call[T any](
-	ctx context.Context, n *Node, m ring.Member, method Method[T], params url.Values,
-) (value T, err error) {
-	var body []byte
-	if m.ID == n.self {
-		body, err = n.serve(ctx, string(method), params)
+// Call sends a request to one ring member and returns its response. It has no timeout other than that of ctx.
+func (m Method[In, Out]) Call(ctx context.Context, n *Node, to ring.Member, request In) (value Out, _ error) {
+	body, err := encode(request)
+	if err != nil {
+		return value, fmt.Errorf("encode the %s request: %w", m, err)
+	}
+	if to.ID == n.self {
+		body, err = n.serve(ctx, string(m), body)
 	} else {
-		body, err = n.callRemote(ctx, m, string(method), params)
+		body, err = n.callRemote(ctx, to, string(m), body)
 	}
 	if err == nil {
 		err = json.Unmarshal(body, &value)
@@ -89,7 +89,7 @@ func Call[T any](
 }
 
 // callRemote sends a request to another process. The error gives the reason, but not the member ID.
-func (n *Node) callRemote(ctx context.Context, m ring.Member, method string, params url.Values) ([]byte, error) {
+func (n *Node) callRemote(ctx context.Context, m ring.Member, method string, body []byte) ([]byte, error) {
 	// A new member does not listen yet. A failed call would put the shared connection into backoff, and
 	// queries would then fail fast on a member that has become ready.
 	isNew := m.Fresh || !m.Has(ring.RoleIngester)
@@ -97,7 +97,7 @@ func (n *Node) callRemote(ctx context.Context, m ring.Member, method string, par
 		return nil, errors.New("the ring member is starting and does not accept requests yet")
 	}
 
-	request, err := json.Marshal(Request{Member: m.ID, Method: method, Params: params})
+	request, err := encode(Request{Member: m.ID, Method: method, Body: body})
 	if err != nil {
 		return nil, err
 	}

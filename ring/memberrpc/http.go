@@ -8,6 +8,9 @@ import (
 	"net/url"
 )
 
+// HTTPMethod forwards the form of an HTTP request to a handler on another member. See HTTPHandler.
+type HTTPMethod = Method[url.Values, HTTPResponse]
+
 // HTTPResponse is the recorded response of an HTTP handler on another member.
 type HTTPResponse struct {
 	Status  int         `json:"status"`
@@ -36,7 +39,7 @@ func (r *HTTPResponse) CopyTo(w http.ResponseWriter) {
 
 // HTTPHandler wraps an HTTP handler so that other ring members can call it by RPC. The HTTP handler
 // receives a request with the given method, whose form values are the RPC parameters.
-func HTTPHandler(httpMethod string, handler http.HandlerFunc) Handler[HTTPResponse] {
+func HTTPHandler(httpMethod string, serve http.HandlerFunc) func(context.Context, url.Values) (HTTPResponse, error) {
 	return func(ctx context.Context, params url.Values) (HTTPResponse, error) {
 		r, err := http.NewRequestWithContext(ctx, httpMethod, "/", http.NoBody)
 		if err != nil {
@@ -44,7 +47,7 @@ func HTTPHandler(httpMethod string, handler http.HandlerFunc) Handler[HTTPRespon
 		}
 		r.Form = params
 		response := HTTPResponse{Status: http.StatusOK, Headers: http.Header{}}
-		handler(&response, r)
+		serve(&response, r)
 		return response, nil
 	}
 }

@@ -2,9 +2,9 @@
 // control requests, such as health reports, as JSON over a single gRPC method. It is not meant for
 // samples; see ingester/rpc for the write and read paths.
 //
-// Handle registers the handler of a Method, and Call and CallAll send requests. A call to the local
-// instance does not use the network. Callers therefore work unchanged on a single node, which has
-// no ring.
+// To add a call, declare a [Method] and register its handler with [Method.Handle]. [Method.Call] and
+// [Method.CallAll] send requests. A call to the local instance does not use the network. Callers
+// therefore work unchanged on a single node, which has no ring.
 package memberrpc
 
 import (
@@ -12,7 +12,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"net/url"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -26,34 +25,37 @@ const (
 	// GRPCMethod is the full name of the gRPC method that carries all requests.
 	GRPCMethod = "/" + grpcService + "/" + grpcName
 
-	grpcService = "duramen.Questions"
-	grpcName    = "Ask"
+	grpcService = "duramen.MemberRPC"
+	grpcName    = "Call"
 
-	// unsupportedPrefix starts the error for an unknown method. Members of all releases send this text.
+	// unsupportedPrefix starts the error for an unknown method.
 	unsupportedPrefix = "this instance does not serve "
 
 	// MaxResponseBytes is far above the size of a response about 10,000 tenants.
 	MaxResponseBytes = 16 << 20
 )
 
-// Method is the name of an RPC between cluster members. T is the type of its response. The name is
-// sent over the network, so changing it breaks compatibility.
-type Method[T any] string
-
-// Handler serves a Method on this instance.
+// Method is the name of an RPC between cluster members. In and Out are the types of its request and its
+// response, which are encoded as JSON.
 //
-// By convention, the parameter "tenant" restricts the response to one tenant, and an empty value
-// selects all tenants. Handlers do not check permissions. The calling instance must do that.
-type Handler[T any] func(ctx context.Context, params url.Values) (T, error)
+// A request that is a string is a tenant ID, unless the comment of the method states otherwise. Handlers do
+// not check permissions. The calling instance must do that.
+type Method[In, Out any] string
+
+// None is the request or the response of a method that needs none.
+type None = struct{}
 
 // Request is the wire format of a call.
 type Request struct {
 	// Member is the ID of the intended recipient. The recipient verifies it, because an address can
 	// be reassigned to another member.
-	Member string     `json:"member"`
-	Method string     `json:"question"`
-	Params url.Values `json:"params,omitempty"`
+	Member string          `json:"member"`
+	Method string          `json:"method"`
+	Body   json.RawMessage `json:"body"`
 }
+
+// handler serves an encoded request, and returns the response for encoding.
+type handler func(ctx context.Context, body []byte) (any, error)
 
 // RingSource returns the current snapshot of the ring.
 type RingSource interface{ Ring() *ring.Ring }
@@ -64,12 +66,12 @@ type Node struct {
 	self     string
 	rings    RingSource // nil on a single node
 	conns    *grpcpool.Pool
-	handlers map[string]Handler[any]
+	handlers map[string]handler
 }
 
 // New returns the endpoint of the cluster member with the instance ID self.
 func New(self string, rings RingSource, conns *grpcpool.Pool) *Node {
-	return &Node{self: self, rings: rings, conns: conns, handlers: map[string]Handler[any]{}}
+	return &Node{self: self, rings: rings, conns: conns, handlers: map[string]handler{}}
 }
 
 // NewStandalone returns a Node for a process that runs without a cluster. The Node has an empty
@@ -87,11 +89,14 @@ func (n *Node) Ring() *ring.Ring {
 	return n.rings.Ring()
 }
 
-// Handle registers the handler for an RPC method that ring members can call on each other. Handle
-// must be called before the node sends or serves any request.
-func Handle[T any](n *Node, method Method[T], handler Handler[T]) {
-	n.handlers[string(method)] = func(ctx context.Context, params url.Values) (any, error) {
-		return handler(ctx, params)
+// Handle makes n serve the method. It must be called before n sends or serves any request.
+func (m Method[In, Out]) Handle(n *Node, serve func(context.Context, In) (Out, error)) {
+	n.handlers[string(m)] = func(ctx context.Context, body []byte) (any, error) {
+		var request In
+		if err := json.Unmarshal(body, &request); err != nil {
+			return nil, fmt.Errorf("decode the %s request: %w", m, err)
+		}
+		return serve(ctx, request)
 	}
 }
 
@@ -109,28 +114,32 @@ func (n *Node) serveRemote(ctx context.Context, body []byte) ([]byte, error) {
 	if req.Member != n.self {
 		return nil, status.Errorf(codes.FailedPrecondition, "the address now belongs to member %s", n.self)
 	}
-	return n.serve(ctx, req.Method, req.Params)
+	return n.serve(ctx, req.Method, req.Body)
 }
 
 // serve runs the local handler of a method and returns its response as JSON.
-func (n *Node) serve(ctx context.Context, method string, params url.Values) ([]byte, error) {
-	handler, ok := n.handlers[method]
+func (n *Node) serve(ctx context.Context, method string, body []byte) ([]byte, error) {
+	serve, ok := n.handlers[method]
 	if !ok {
 		return nil, fmt.Errorf(unsupportedPrefix+"%s requests", method)
 	}
-	value, err := handler(ctx, params)
+	value, err := serve(ctx, body)
 	if err != nil {
 		return nil, err
 	}
 	return encodeResponse(method, value)
 }
 
-func encodeResponse(method string, value any) ([]byte, error) {
+func encode(value any) ([]byte, error) {
 	var buf bytes.Buffer
 	encoder := json.NewEncoder(&buf)
 	encoder.SetEscapeHTML(false) // Otherwise a tenant's text could grow to six times its size.
 	err := encoder.Encode(value)
-	body := bytes.TrimSuffix(buf.Bytes(), []byte("\n"))
+	return bytes.TrimSuffix(buf.Bytes(), []byte("\n")), err
+}
+
+func encodeResponse(method string, value any) ([]byte, error) {
+	body, err := encode(value)
 	if err == nil && len(body) > MaxResponseBytes {
 		err = fmt.Errorf("response to the %s request is too large: %d bytes, which is above the limit of %d",
 			method, len(body), MaxResponseBytes)

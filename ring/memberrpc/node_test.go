@@ -2,7 +2,6 @@ package memberrpc
 
 import (
 	"context"
-	"net/url"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -17,15 +16,31 @@ func TestEncodeResponseRejectsOversizedResponse(t *testing.T) {
 	require.ErrorContains(t, encode(MaxResponseBytes), "above the limit")
 }
 
-// TestRequestWireFormat pins the names that instances of other versions expect.
+// TestRequestWireFormat pins the names that other builds with the same protocol version expect.
 func TestRequestWireFormat(t *testing.T) {
-	require.Equal(t, "/duramen.Questions/Ask", GRPCMethod)
+	require.Equal(t, "/duramen.MemberRPC/Call", GRPCMethod)
 
 	n := New("a", nil, nil)
-	Handle(n, Method[string]("echo"), func(_ context.Context, params url.Values) (string, error) {
-		return params.Get("text"), nil
-	})
-	body, err := n.serveRemote(t.Context(), []byte(`{"member":"a","question":"echo","params":{"text":["hello"]}}`))
+	Method[struct{ Text string }, string]("echo").Handle(n,
+		func(_ context.Context, request struct{ Text string }) (string, error) { return request.Text, nil })
+	body, err := n.serveRemote(t.Context(), []byte(`{"member":"a","method":"echo","body":{"Text":"hello"}}`))
 	require.NoError(t, err)
 	require.JSONEq(t, `"hello"`, string(body))
+
+	_, err = n.serveRemote(t.Context(), []byte(`{"member":"a","method":"echo","body":{"Text":1}}`))
+	require.ErrorContains(t, err, "decode the echo request")
+}
+
+func TestLocalCallCopiesRequest(t *testing.T) {
+	const increment Method[[]int, []int] = "increment"
+	n := NewStandalone()
+	increment.Handle(n, func(_ context.Context, numbers []int) ([]int, error) {
+		numbers[0]++
+		return numbers, nil
+	})
+	request := []int{1}
+	responses, missing := increment.CallAll(t.Context(), n, request)
+	require.Empty(t, missing)
+	require.Equal(t, []Response[[]int]{{Value: []int{2}}}, responses)
+	require.Equal(t, []int{1}, request)
 }

@@ -3,9 +3,7 @@ package rulercluster
 import (
 	"context"
 	"encoding/json"
-	"net/url"
 	"slices"
-	"strconv"
 	"sync"
 	"time"
 
@@ -18,36 +16,40 @@ import (
 // groups.
 const (
 	// rulesChangedMethod announces that a new version of a tenant's rules was stored.
-	rulesChangedMethod memberrpc.Method[struct{}] = "rules changed"
+	rulesChangedMethod memberrpc.Method[rulesVersion, memberrpc.None] = "rules changed"
 	// ruleGroupsMethod requests the state of the rule groups that a ruler evaluates, for one tenant
 	// or for all tenants.
-	ruleGroupsMethod memberrpc.Method[[]ruler.GroupState] = "rule groups"
+	ruleGroupsMethod memberrpc.Method[string, []ruler.GroupState] = "rule groups"
 	// rulesLostMethod requests whether a ruler has a local copy of a tenant's rules that the bucket has lost.
-	rulesLostMethod memberrpc.Method[bool] = "rules lost"
+	rulesLostMethod memberrpc.Method[string, bool] = "rules lost"
 )
+
+type rulesVersion struct {
+	Tenant  string
+	Version uint64
+}
 
 // BroadcastRulesChanged notifies all rulers and queriers, in the background, that a new version of
 // a tenant's rules was stored. An instance that misses the notification finds the version within a
 // minute.
 func (c *Cluster) BroadcastRulesChanged(tenantID string, version uint64) {
-	params := url.Values{"tenant": {tenantID}, "version": {strconv.FormatUint(version, 10)}}
+	stored := rulesVersion{tenantID, version}
 	c.broadcasts.Go(func() {
-		memberrpc.CallAll(context.Background(), c.members, rulesChangedMethod, params, ring.RoleRuler, ring.RoleQuerier)
+		rulesChangedMethod.CallAll(context.Background(), c.members, stored, ring.RoleRuler, ring.RoleQuerier)
 	})
 }
 
 // State returns the state of a tenant's rules from all rulers.
 func (c *Cluster) State(ctx context.Context, tenantID string) (state ruler.TenantState) {
 	var (
-		params        = url.Values{"tenant": {tenantID}}
 		losses        []memberrpc.Response[bool]
 		missingLosses []memberrpc.Unreachable
 		wg            sync.WaitGroup
 	)
 	wg.Go(func() {
-		losses, missingLosses = memberrpc.CallAll(ctx, c.members, rulesLostMethod, params, ring.RoleRuler)
+		losses, missingLosses = rulesLostMethod.CallAll(ctx, c.members, tenantID, ring.RoleRuler)
 	})
-	responses, missing := memberrpc.CallAll(ctx, c.members, ruleGroupsMethod, params, ring.RoleRuler)
+	responses, missing := ruleGroupsMethod.CallAll(ctx, c.members, tenantID, ring.RoleRuler)
 	wg.Wait()
 
 	state.RulesLost = slices.ContainsFunc(losses, func(r memberrpc.Response[bool]) bool { return r.Value })
@@ -76,12 +78,9 @@ func (c *Cluster) State(ctx context.Context, tenantID string) (state ruler.Tenan
 // HandleRulesChanged registers a callback for notifications that a tenant's rules have changed. The
 // callback receives the notifications of all instances, including this one.
 func HandleRulesChanged(members *memberrpc.Node, changed func(tenantID string, version uint64)) {
-	memberrpc.Handle(members, rulesChangedMethod, func(_ context.Context, params url.Values) (struct{}, error) {
-		version, err := strconv.ParseUint(params.Get("version"), 10, 64)
-		if err == nil {
-			changed(params.Get("tenant"), version)
-		}
-		return struct{}{}, err
+	rulesChangedMethod.Handle(members, func(_ context.Context, stored rulesVersion) (memberrpc.None, error) {
+		changed(stored.Tenant, stored.Version)
+		return memberrpc.None{}, nil
 	})
 }
 
@@ -89,14 +88,14 @@ func HandleRulesChanged(members *memberrpc.Node, changed func(tenantID string, v
 // return the state of its rule groups and the time up to which the groups have been evaluated. rulesLost
 // reports whether the bucket has lost the rules of a tenant.
 func HandleRuler(members *memberrpc.Node, r *ruler.Ruler, rulesLost func(tenantID string) bool) {
-	memberrpc.Handle(members, rulesLostMethod, func(_ context.Context, params url.Values) (bool, error) {
-		return rulesLost(params.Get("tenant")), nil
+	rulesLostMethod.Handle(members, func(_ context.Context, tenantID string) (bool, error) {
+		return rulesLost(tenantID), nil
 	})
-	encoded := memberrpc.Method[json.RawMessage](ruleGroupsMethod)
-	memberrpc.Handle(members, encoded, func(ctx context.Context, params url.Values) (json.RawMessage, error) {
-		return r.EncodeGroups(ctx, params.Get("tenant"), memberrpc.MaxResponseBytes)
+	encoded := memberrpc.Method[string, json.RawMessage](ruleGroupsMethod)
+	encoded.Handle(members, func(ctx context.Context, tenantID string) (json.RawMessage, error) {
+		return r.EncodeGroups(ctx, tenantID, memberrpc.MaxResponseBytes)
 	})
-	memberrpc.Handle(members, ruleProgressMethod, func(context.Context, url.Values) (map[string]time.Time, error) {
+	ruleProgressMethod.Handle(members, func(context.Context, memberrpc.None) (map[string]time.Time, error) {
 		return r.Progress(), nil
 	})
 }

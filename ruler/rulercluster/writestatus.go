@@ -4,8 +4,6 @@ import (
 	"context"
 	"maps"
 	"math"
-	"net/url"
-	"strconv"
 	"time"
 
 	"github.com/duramendb/duramen/internal/writestatus"
@@ -16,10 +14,10 @@ import (
 // RPC methods that rulers use to handle a period in which the cluster accepted no writes. The first
 // detects such an outage. The second reports how far another ruler has evaluated its rule groups.
 const (
-	// writeStatusMethod goes to distributors and returns a writestatus.Report.
-	writeStatusMethod memberrpc.Method[writestatus.Report] = "write status"
+	// writeStatusMethod goes to distributors. The request is true if the report must list the tenants.
+	writeStatusMethod memberrpc.Method[bool, writestatus.Report] = "write status"
 	// ruleProgressMethod goes to rulers and returns the result of ruler.Ruler.Progress.
-	ruleProgressMethod memberrpc.Method[map[string]time.Time] = "rule progress"
+	ruleProgressMethod memberrpc.Method[memberrpc.None, map[string]time.Time] = "rule progress"
 )
 
 // WriteStatus implements ruler.Cluster.
@@ -28,8 +26,7 @@ const (
 // firewall. If that lasts too long to be a crash, they are assumed to accept writes. Rules would
 // otherwise wait forever.
 func (c *Cluster) WriteStatus(ctx context.Context, withTenants bool) (reports []writestatus.Report) {
-	params := url.Values{"tenants": {strconv.FormatBool(withTenants)}}
-	responses, _ := memberrpc.CallAll(ctx, c.members, writeStatusMethod, params, ring.RoleDistributor)
+	responses, _ := writeStatusMethod.CallAll(ctx, c.members, withTenants, ring.RoleDistributor)
 	for _, response := range responses {
 		reports = append(reports, response.Value)
 	}
@@ -47,7 +44,7 @@ func (c *Cluster) WriteStatus(ctx context.Context, withTenants bool) (reports []
 
 // GroupProgress implements ruler.Cluster.
 func (c *Cluster) GroupProgress(ctx context.Context) map[string]time.Time {
-	responses, _ := memberrpc.CallAll(ctx, c.members, ruleProgressMethod, nil, ring.RoleRuler)
+	responses, _ := ruleProgressMethod.CallAll(ctx, c.members, memberrpc.None{}, ring.RoleRuler)
 	progress := map[string]time.Time{}
 	for _, response := range responses {
 		maps.Copy(progress, response.Value)
@@ -58,8 +55,7 @@ func (c *Cluster) GroupProgress(ctx context.Context) map[string]time.Time {
 // HandleWriteStatus registers an RPC handler through which rulers can ask whether the distributor
 // in this process is accepting writes.
 func HandleWriteStatus(members *memberrpc.Node, report func(withTenants bool) writestatus.Report) {
-	memberrpc.Handle(members,
-		writeStatusMethod, func(_ context.Context, params url.Values) (writestatus.Report, error) {
-			return report(params.Get("tenants") == "true"), nil
-		})
+	writeStatusMethod.Handle(members, func(_ context.Context, withTenants bool) (writestatus.Report, error) {
+		return report(withTenants), nil
+	})
 }

@@ -29,9 +29,9 @@ func TestMemberCalls(t *testing.T) {
 	}
 	second := c.start("second", "", roleCompactor)
 	c.waitActive()
-	const compactorStatus memberrpc.Method[memberrpc.HTTPResponse] = "compactor status"
+	const compactorStatus memberrpc.HTTPMethod = "compactor status"
 	callAll := func(caller *node, roles ...ring.Role) (responded []string, missing []memberrpc.Unreachable) {
-		responses, missing := memberrpc.CallAll(t.Context(), caller.members, compactorStatus,
+		responses, missing := compactorStatus.CallAll(t.Context(), caller.members,
 			url.Values{"format": {"json"}}, roles...)
 		for _, response := range responses {
 			require.Contains(t, response.Value.Body, `"tenants":[]`)
@@ -55,7 +55,7 @@ func TestMemberCalls(t *testing.T) {
 	other, ok := querier.ring.Ring().Get("second")
 	require.True(t, ok)
 	other.ID = "third"
-	_, err := memberrpc.Call(t.Context(), querier.members, other, compactorStatus, nil)
+	_, err := compactorStatus.Call(t.Context(), querier.members, other, nil)
 	require.EqualError(t, err, "the address now belongs to member second")
 
 	second.stop()

@@ -12,7 +12,6 @@ import (
 	"log/slog"
 	"maps"
 	"math/rand/v2"
-	"net/url"
 	"slices"
 	"time"
 
@@ -27,9 +26,9 @@ import (
 )
 
 const (
-	summariesMethod memberrpc.Method[response] = "manifest-summaries"
-	// refreshMethod makes the recipient read the manifest of the tenant in the parameter "tenant".
-	refreshMethod memberrpc.Method[struct{}] = "refresh-manifest"
+	summariesMethod memberrpc.Method[memberrpc.None, response] = "manifest-summaries"
+	// refreshMethod makes the recipient read the manifest of a tenant.
+	refreshMethod memberrpc.Method[string, memberrpc.None] = "refresh-manifest"
 )
 
 const (
@@ -64,12 +63,12 @@ func New(
 	owner *manifest.Owner, members *memberrpc.Node, checkBucket func(context.Context) error, log *slog.Logger,
 	reg prometheus.Registerer,
 ) *Manifests {
-	memberrpc.Handle(members, summariesMethod, func(ctx context.Context, _ url.Values) (response, error) {
+	summariesMethod.Handle(members, func(ctx context.Context, _ memberrpc.None) (response, error) {
 		return summarize(ctx, owner)
 	})
-	memberrpc.Handle(members, refreshMethod, func(ctx context.Context, params url.Values) (struct{}, error) {
-		_, err := owner.Refresh(ctx, params.Get("tenant"))
-		return struct{}{}, err
+	refreshMethod.Handle(members, func(ctx context.Context, tenantID string) (memberrpc.None, error) {
+		_, err := owner.Refresh(ctx, tenantID)
+		return memberrpc.None{}, err
 	})
 	return &Manifests{
 		Owner: owner, members: members, checkBucket: checkBucket, log: log,
@@ -122,7 +121,7 @@ func (p *Manifests) share(ctx context.Context, tenantID string) {
 		if r.Running(d) && !zones[d.Zone] {
 			zones[d.Zone] = true
 			calls.Go(func() error {
-				_, err := memberrpc.Call(ctx, p.members, r.MemberOf(d), refreshMethod, url.Values{"tenant": {tenantID}})
+				_, err := refreshMethod.Call(ctx, p.members, r.MemberOf(d), tenantID)
 				return err
 			})
 		}
@@ -195,7 +194,7 @@ func (p *Manifests) fetchAll(ctx context.Context) error {
 func (p *Manifests) fetch(ctx context.Context, m ring.Member) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	entries, err := memberrpc.Call(ctx, p.members, m, summariesMethod, nil)
+	entries, err := summariesMethod.Call(ctx, p.members, m, memberrpc.None{})
 	if err != nil {
 		return fmt.Errorf("member %s: %w", m.ID, err)
 	}

@@ -5,10 +5,8 @@ package amcluster
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"net/url"
 	"slices"
 	"time"
 
@@ -24,10 +22,10 @@ import (
 )
 
 const (
-	exchangeMethod memberrpc.Method[alertmanager.Response] = "alertmanager exchange"
-	pingMethod     memberrpc.Method[bool]                  = "alertmanager ping"
+	exchangeMethod memberrpc.Method[alertmanager.Request, alertmanager.Response] = "alertmanager exchange"
+	pingMethod     memberrpc.Method[memberrpc.None, bool]                        = "alertmanager ping"
 	// The body of the response to requestMethod is compressed with Snappy.
-	requestMethod memberrpc.Method[amapi.Response] = "alertmanager request"
+	requestMethod memberrpc.Method[amapi.Request, amapi.Response] = "alertmanager request"
 
 	// requestTimeout bounds a forwarded request. It covers a test notification.
 	requestTimeout = time.Minute
@@ -47,14 +45,16 @@ func New(members *memberrpc.Node) *Cluster { return &Cluster{members: members} }
 // Serve makes this process a candidate for the requests of tenants. accounts may be nil.
 func (c *Cluster) Serve(manager *alertmanager.Manager, api *amapi.API, accounts *memaccount.Accounts) {
 	c.local = api
-	memberrpc.Handle(c.members, pingMethod, func(context.Context, url.Values) (bool, error) { return true, nil })
-	handle(c.members, exchangeMethod, func(_ context.Context, r alertmanager.Request) (alertmanager.Response, error) {
+	pingMethod.Handle(c.members, func(context.Context, memberrpc.None) (bool, error) { return true, nil })
+	exchangeMethod.Handle(c.members, func(
+		_ context.Context, r alertmanager.Request,
+	) (alertmanager.Response, error) {
 		if err := tenant.ValidateID(r.Tenant); err != nil {
 			return alertmanager.Response{}, err
 		}
 		return manager.Exchange(r)
 	})
-	handle(c.members, requestMethod, func(ctx context.Context, r amapi.Request) (amapi.Response, error) {
+	requestMethod.Handle(c.members, func(ctx context.Context, r amapi.Request) (amapi.Response, error) {
 		if err := tenant.ValidateID(r.Tenant); err != nil {
 			return amapi.Response{}, err
 		}
@@ -70,26 +70,6 @@ func (c *Cluster) Serve(manager *alertmanager.Manager, api *amapi.API, accounts 
 		response.Body = snappy.Encode(nil, response.Body)
 		return response, nil
 	})
-}
-
-func handle[In, Out any](n *memberrpc.Node, method memberrpc.Method[Out], f func(context.Context, In) (Out, error)) {
-	memberrpc.Handle(n, method, func(ctx context.Context, params url.Values) (response Out, _ error) {
-		var request In
-		if err := json.Unmarshal([]byte(params.Get("request")), &request); err != nil {
-			return response, err
-		}
-		return f(ctx, request)
-	})
-}
-
-func call[Out any](
-	ctx context.Context, n *memberrpc.Node, m ring.Member, method memberrpc.Method[Out], request any,
-) (response Out, _ error) {
-	text, err := json.Marshal(request)
-	if err != nil {
-		return response, err
-	}
-	return memberrpc.Call(ctx, n, m, method, url.Values{"request": {string(text)}})
 }
 
 // Placement implements alertmanager.Peers.
@@ -120,7 +100,7 @@ func (c *Cluster) Exchange(ctx context.Context, id string, r alertmanager.Reques
 	if !ok {
 		return alertmanager.Response{}, errors.New("the member has left the ring")
 	}
-	return call(ctx, c.members, member, exchangeMethod, r)
+	return exchangeMethod.Call(ctx, c.members, member, r)
 }
 
 // Forward implements amapi.Client.Forward. It chooses the first replica that responds to a ping, because a
@@ -138,7 +118,7 @@ func (c *Cluster) Forward(ctx context.Context, r amapi.Request, memory *memaccou
 	for _, m := range replicas {
 		if m.ID != c.members.Self() {
 			pingCtx, cancel := context.WithTimeout(ctx, alertmanager.PeerTimeout)
-			_, err = memberrpc.Call(pingCtx, c.members, m, pingMethod, nil)
+			_, err = pingMethod.Call(pingCtx, c.members, m, memberrpc.None{})
 			cancel()
 			if err == nil {
 				return c.forwardTo(ctx, m, r, memory)
@@ -158,7 +138,7 @@ func (c *Cluster) forwardTo(
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	if response, err = call(ctx, c.members, m, requestMethod, r); err != nil {
+	if response, err = requestMethod.Call(ctx, c.members, m, r); err != nil {
 		return response, errkind.Wrap(errkind.Unavailable, fmt.Errorf("ruler %s: %w", m.ID, err))
 	}
 
