@@ -8,6 +8,7 @@ import (
 
 	"github.com/duramendb/duramen/ingester/membership/recordstore"
 	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/ring/diskstate"
 	"github.com/duramendb/duramen/ring/gossip"
 	"github.com/duramendb/duramen/ring/record"
 )
@@ -23,27 +24,27 @@ const (
 // maintain runs the periodic steps, and completes the pending changes of the record.
 func (m *Membership) maintain(ctx context.Context) error {
 	due := time.Since(m.lastPoll) >= pollInterval
-	if due && m.disk.state.Load().Phase == running {
+	if due && m.disk.state.Load().Phase == diskstate.Running {
 		m.lastPoll = time.Now()
-		m.repeatRun(ctx)
+		m.witnesses.repeatRun(ctx)
 	}
 
 	r := m.node.Ring()
 	rec, s := r.Record(), m.disk.state.Load()
-	if rec.Epoch == 0 || s.writable() && m.firstEpoch != nil && !m.coordinates(r) {
+	if rec.Epoch == 0 || s.Writable() && m.firstEpoch != nil && !m.coordinates(r) {
 		m.deadSince = nil
 		m.node.SetProblem(gossip.ProblemRecord, nil)
 		return nil
 	}
 	dead := m.longDead(r)
 	completable := rec.Pending() && len(rec.Next().Advance(r.Reports(), 0)) > 0
-	if !due && !completable && len(r.Ahead()) == 0 && s.writable() {
+	if !due && !completable && len(r.Ahead()) == 0 && s.Writable() {
 		return nil
 	}
 
 	err := m.completeChanges(ctx, dead)
 	if errors.Is(err, recordstore.ErrDiverged) {
-		_, err = m.refresh(ctx) // If a second read agrees, the ingester stops serving.
+		_, err = m.records.refresh(ctx) // If a second read agrees, the ingester stops serving.
 	}
 	if err == nil || m.opts.Bucket.Verify(ctx) == nil {
 		m.node.SetProblem(gossip.ProblemRecord, err) // The health check of the bucket reports an outage.
@@ -82,13 +83,14 @@ func (m *Membership) longDead(r *ring.Ring) (dead []string) {
 // completeChanges reads the record, and writes the next epoch if the reports allow a change.
 func (m *Membership) completeChanges(ctx context.Context, dead []string) error {
 	var changes []string
-	rec, err := m.put(ctx, func(next *record.Record) error {
+	rec, err := m.records.put(ctx, func(next *record.Record) error {
 		if m.firstEpoch == nil {
 			m.firstEpoch = new(next.Epoch - 1)
 		}
 		changes = nil
 		if r := m.node.Ring(); next.Cluster == r.Record().Cluster { // Reports are valid only for their cluster.
-			changes = append(next.Advance(r.Reports(), m.opts.Now().UnixMilli()), retireDead(next, dead, r)...)
+			changes = next.Advance(r.Reports(), m.opts.Now().UnixMilli())
+			changes = append(changes, next.RetireDead(dead, r.Running)...)
 			if next.Epoch == r.Epoch()+1 && next.Bucket != r.Record().Bucket {
 				changes = append(changes, "accept the new bucket")
 			}
@@ -109,19 +111,8 @@ func (m *Membership) completeChanges(ctx context.Context, dead []string) error {
 		err = m.opts.Bucket.RaiseLevel(raise)
 	}
 	if len(changes) == 0 {
-		return errors.Join(err, m.adopt(rec))
+		return errors.Join(err, m.records.adopt(rec))
 	}
 	m.log.Info("membership record changed", "epoch", rec.Epoch, "changes", changes)
-	return errors.Join(err, m.spread(ctx, rec))
-}
-
-// retireDead retires those of the given disks that the other zones can replace.
-func retireDead(next *record.Record, dead []string, r *ring.Ring) (changes []string) {
-	for _, id := range dead {
-		if d := next.Find(id); d != nil && d.Retired == 0 && len(next.RemovalRisks(*d, r.Running)) == 0 {
-			next.Retire(d)
-			changes = append(changes, "retire the unreachable "+d.Instance)
-		}
-	}
-	return changes
+	return errors.Join(err, m.records.spread(ctx, rec))
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/datadir"
+	"github.com/duramendb/duramen/ring/diskstate"
 	"github.com/duramendb/duramen/ring/record"
 )
 
@@ -32,14 +33,14 @@ func openDisk(t *testing.T, dir *datadir.Dir, markerDir, bootID string) *Disk {
 // activeDisk returns a disk that has joined in epoch 2, and has stored epoch 5 with the fence 4.
 func activeDisk(t *testing.T) *Disk {
 	d := openDisk(t, openDir(t), t.TempDir(), "boot")
-	require.NoError(t, d.update(func(s *state) {
-		s.Record = &record.Record{
+	require.NoError(t, d.update(func(s *diskstate.State) {
+		s.SetRecord(&record.Record{
 			Cluster: "bucket/1", Epoch: 5, Fence: 4, Phase: record.Open, Factor: 3,
 			Disks: []record.Disk{{StorageID: s.StorageID, Instance: "i", Joined: 2}},
-		}
+		})
 		s.Generation, s.Introduced = 2, 2
-		s.Run, s.Phase = "run", running
-		s.replaceWitnessed("peer", "first")
+		s.Run, s.Phase = "run", diskstate.Running
+		s.ReplaceWitnessedRun("peer", s.Unknown, "first")
 	}))
 	require.NoError(t, d.marker.Create(d.markerPaths, d.bootID+"run"))
 	return d
@@ -47,20 +48,20 @@ func activeDisk(t *testing.T) *Disk {
 
 func TestDiskAdmitsRequests(t *testing.T) {
 	for name, c := range map[string]struct {
-		change      func(*state)
+		change      func(*diskstate.State)
 		read, write bool
 	}{
-		"active":           {func(*state) {}, true, true},
-		"later fence":      {func(s *state) { s.Record.Fence = 5 }, true, false},
-		"not introduced":   {func(s *state) { s.Introduced = 1 }, true, false},
-		"retired":          {func(s *state) { s.self.Retired = 4 }, true, false},
-		"abandoned":        {func(s *state) { s.self.Abandoned = 4 }, false, false},
-		"no record":        {func(s *state) { s.Record = nil }, false, false},
-		"migrating":        {func(s *state) { s.Record.Phase = record.Migrating }, false, false},
-		"diverged":         {func(s *state) { s.Diverged = true }, false, false},
-		"starting":         {func(s *state) { s.Phase = starting }, false, false},
-		"unproven":         {func(s *state) { s.becomeUnproven("test") }, false, false},
-		"other generation": {func(s *state) { s.self.Started = 4 }, false, false},
+		"active":           {func(*diskstate.State) {}, true, true},
+		"later fence":      {func(s *diskstate.State) { s.Record.Fence = 5 }, true, false},
+		"not introduced":   {func(s *diskstate.State) { s.Introduced = 1 }, true, false},
+		"retired":          {func(s *diskstate.State) { s.Self.Retired = 4 }, true, false},
+		"abandoned":        {func(s *diskstate.State) { s.Self.Abandoned = 4 }, false, false},
+		"no record":        {func(s *diskstate.State) { s.SetRecord(nil) }, false, false},
+		"migrating":        {func(s *diskstate.State) { s.Record.Phase = record.Migrating }, false, false},
+		"diverged":         {func(s *diskstate.State) { s.Diverged = true }, false, false},
+		"starting":         {func(s *diskstate.State) { s.Phase = diskstate.Starting }, false, false},
+		"unproven":         {func(s *diskstate.State) { s.Unproven = "test" }, false, false},
+		"other generation": {func(s *diskstate.State) { s.Self.Started = 4 }, false, false},
 	} {
 		d := activeDisk(t)
 		require.NoError(t, d.update(c.change))
@@ -80,23 +81,23 @@ func TestOpenDiskContinuesRunOnlyAfterProcessCrash(t *testing.T) {
 	for name, c := range map[string]struct {
 		event    func(*Disk) error
 		boot     string
-		phase    phase
+		phase    diskstate.Phase
 		unproven bool
 	}{
-		"crash":         {(*Disk).Committed, "boot", running, false},
-		"reboot":        {(*Disk).Committed, "other", starting, true},
-		"rollback":      {rollBack, "boot", starting, true},
-		"corrupt state": {corrupt, "boot", starting, false},
-		"clean stop":    {func(d *Disk) error { return d.Close(true) }, "other", stopped, false},
-		"reported loss": {func(d *Disk) error { return d.ReportLoss("test") }, "boot", running, true},
+		"crash":         {(*Disk).Committed, "boot", diskstate.Running, false},
+		"reboot":        {(*Disk).Committed, "other", diskstate.Starting, true},
+		"rollback":      {rollBack, "boot", diskstate.Starting, true},
+		"corrupt state": {corrupt, "boot", diskstate.Starting, false},
+		"clean stop":    {func(d *Disk) error { return d.Close(true) }, "other", diskstate.Stopped, false},
+		"reported loss": {func(d *Disk) error { return d.ReportLoss("test") }, "boot", diskstate.Running, true},
 	} {
 		d := activeDisk(t)
 		require.NoError(t, errors.Join(c.event(d), d.Close(false)), name)
 		s := openDisk(t, d.dir, filepath.Dir(d.markerPaths.Outside), c.boot).state.Load()
 		require.Equal(t, c.phase, s.Phase, name)
 		require.Equal(t, c.unproven, s.Unproven != "", name)
-		require.Equal(t, name == "crash", s.readable(), name)
-		require.Equal(t, name == "crash", s.witnessed("peer") == "first", name)
+		require.Equal(t, name == "crash", s.Readable(), name)
+		require.Equal(t, name == "crash", s.WitnessedRun("peer") == "first", name)
 	}
 }
 

@@ -5,10 +5,10 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"math"
 	"time"
 
 	"github.com/duramendb/duramen/internal/migrate"
+	"github.com/duramendb/duramen/ring/diskstate"
 	"github.com/duramendb/duramen/ring/gossip"
 	"github.com/duramendb/duramen/ring/instance"
 	"github.com/duramendb/duramen/ring/record"
@@ -35,14 +35,14 @@ func (m *Membership) checkPosition(d *record.Disk) error {
 
 // join adds this disk to the record, and begins its first run.
 func (m *Membership) join(ctx context.Context) error {
-	latest, err := m.refresh(ctx)
+	latest, err := m.records.refresh(ctx)
 	if err != nil {
 		return fmt.Errorf("an ingester needs the bucket to join the ring: %w", err)
 	}
 	if m.firstEpoch == nil {
 		m.firstEpoch = &latest.Epoch
 	}
-	if m.disk.state.Load().self != nil {
+	if m.disk.state.Load().Self != nil {
 		return nil // An earlier attempt has succeeded, or the state file is missing or outdated.
 	}
 	if err := m.checkNeighbors(latest); err != nil {
@@ -55,7 +55,7 @@ func (m *Membership) join(ctx context.Context) error {
 			return err
 		}
 	}
-	rec, err := m.put(ctx, func(next *record.Record) error {
+	rec, err := m.records.put(ctx, func(next *record.Record) error {
 		err := change(next)
 		if err == nil {
 			m.joining = next.Find(m.disk.dir.StorageID()) // The put can succeed despite an error.
@@ -75,21 +75,18 @@ func (m *Membership) beginFirstRun(ctx context.Context, rec *record.Record) erro
 		m.joining = nil
 		return nil
 	}
-	if err := m.beginServing(run, func(s *state) {
-		s.adopt(rec)
-		s.Generation = self.Generation()
-		if !m.registered { // The disk holds no sample that queries need.
-			s.Unproven, s.Losses = "", 0
-		} else {
+	if err := m.beginServing(run, func(s *diskstate.State) {
+		s.BeginFirstRun(run, rec, m.registered)
+		if m.registered {
 			m.previous.carryOver(s)
 		}
 	}); err != nil {
 		return err
 	}
-	m.testimony = newTestimony(run, "")
+	m.witnesses.testimony = diskstate.NewTestimony(run)
 	m.joining, m.previous = nil, nil
 	m.log.Info("disk added to the membership record", "epoch", rec.Epoch, "zone", self.Zone, "ordinal", self.Ordinal)
-	return m.spread(ctx, rec)
+	return m.records.spread(ctx, rec)
 }
 
 // checkNeighbors returns an error if gossip shows that this process is misconfigured.
@@ -117,9 +114,8 @@ func (m *Membership) checkNeighbors(latest *record.Record) error {
 
 // prepareJoin returns the change that adds this disk to an open record.
 func (m *Membership) prepareJoin(ctx context.Context, latest *record.Record) (func(*record.Record) error, error) {
-	// Queries need each disk in the record. A disk that cannot reach the cluster must therefore stay out.
 	reports := m.node.Ring().Reports()
-	reached := m.exchangePerZone(ctx, func(d record.Disk) bool { return reports[d.StorageID].Active })
+	reached := m.records.exchangePerZone(ctx, func(d record.Disk) bool { return reports[d.StorageID].Active })
 	check := func(rec *record.Record) error {
 		if err := rec.CheckOpen(); err != nil {
 			return err
@@ -127,11 +123,7 @@ func (m *Membership) prepareJoin(ctx context.Context, latest *record.Record) (fu
 		if err := m.checkReplaceable(rec.Holder(m.opts.Instance)); err != nil {
 			return err
 		}
-		return rec.CheckIntroduced(math.MaxUint64, func(d record.Disk) bool {
-			// With 2 zones, the disk that this disk replaces can be the only one of a required zone.
-			replaced := d.Instance == m.opts.Instance && len(rec.Witnesses(d.Zone)) == 1
-			return reached[d.StorageID] || replaced && len(rec.RemovalRisks(d, m.node.Ring().Running)) == 0
-		})
+		return rec.CheckReachable(m.opts.Instance, reached, m.node.Ring().Running)
 	}
 	if err := check(latest); err != nil && latest.Epoch > 0 {
 		return nil, err
@@ -177,11 +169,11 @@ func (m *Membership) checkReplaceable(other *record.Disk) error {
 var errUploadsFirst = errors.New("the ingester uploads its earlier samples before it joins the ring")
 
 // introduce completes the join, once no query can overlook this disk.
-func (m *Membership) introduce(ctx context.Context, s *state) error {
-	joined, reports := s.self.Joined, m.node.Ring().Reports()
-	informed := func(d record.Disk) bool { return reports[d.StorageID].Active && reports[d.StorageID].Stored >= joined }
+func (m *Membership) introduce(ctx context.Context, s *diskstate.State) error {
+	joined, reports := s.Self.Joined, m.node.Ring().Reports()
+	informed := func(d record.Disk) bool { return reports[d.StorageID].Reveals(joined) }
 	if s.Record.CheckIntroduced(joined, informed) != nil {
-		m.exchangePerZone(ctx, func(d record.Disk) bool { return d.Joined < joined && !informed(d) })
+		m.records.exchangePerZone(ctx, func(d record.Disk) bool { return d.Joined < joined && !informed(d) })
 		reports = m.node.Ring().Reports()
 	}
 	if err := s.Record.CheckIntroduced(joined, informed); err != nil {
@@ -194,5 +186,5 @@ func (m *Membership) introduce(ctx context.Context, s *state) error {
 	if err := migrate.RemoveLevel1Ring(m.disk.dir.Path()); err != nil {
 		return err
 	}
-	return m.disk.update(func(s *state) { s.Introduced = joined })
+	return m.disk.update(func(s *diskstate.State) { s.Introduced = joined })
 }

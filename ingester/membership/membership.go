@@ -1,17 +1,16 @@
 // Package membership runs the membership protocol of an ingester. It joins the record in the bucket,
 // proves at each start that the disk is current, uploads samples for the changes of other ingesters, and
-// leaves in a scale-down. docs/concepts/membership.md explains the protocol, and package ring/record
-// defines its terms.
+// leaves in a scale-down. docs/concepts/membership.md explains the protocol.
 //
-// A run is the time from a start of the ingester to its next clean stop or reboot. It continues across a
-// process crash. Each run has a random ID. The witnesses of a disk store the ID of its latest run. They are
-// the bucket and one ingester of each other zone.
+// This package has the clocks, the goroutines and the I/O. The decisions, and the definitions of the terms, are in
+// the packages ring/record and ring/diskstate.
 //
 // [OpenDisk] loads the local state, with which a [Disk] admits requests. [New] returns a [Membership],
 // whose service takes the steps of the protocol. A single node uses a [Reservation] instead.
 package membership
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -26,6 +25,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/receipt"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/ring/diskstate"
 	"github.com/duramendb/duramen/ring/gossip"
 	"github.com/duramendb/duramen/ring/memberrpc"
 	"github.com/duramendb/duramen/ring/peersync"
@@ -71,14 +71,32 @@ type Options struct {
 	Log      *slog.Logger
 }
 
+// process holds the dependencies that all parts of a Membership share.
+type process struct {
+	opts Options
+	disk *Disk
+	node *gossip.Node
+	log  *slog.Logger
+	// announce gossips the state and the report of this ingester if they have changed.
+	announce func()
+}
+
+// zone returns the zone of this disk in the record.
+func (p *process) zone() string {
+	if self := p.disk.state.Load().Self; self != nil {
+		return self.Zone
+	}
+	return p.opts.Zone
+}
+
 // Membership takes the steps of the protocol for one ingester. It is safe for concurrent use.
 type Membership struct {
-	opts     Options
-	disk     *Disk
-	node     *gossip.Node
-	log      *slog.Logger
-	shared   *SharedBucketCheck
-	receipts *receipt.Sequence
+	*process
+	*scaleDown
+
+	records   *recordClient
+	witnesses *witnessClient
+	receipts  *receipt.Sequence
 	// previous describes the samples that the disk received without a record, or is nil.
 	previous *previousRing
 
@@ -87,35 +105,35 @@ type Membership struct {
 	ready  chan struct{} // closed when the ingester first accepts writes
 
 	// Only the goroutine of takeSteps uses these fields.
-	testimony  testimony
-	firstEpoch *uint64      // of the first record that this process has read from the bucket
-	joining    *record.Disk // the entry of the last attempt to join, until the first run begins
-	registered bool         // true if that attempt was a registration
-	lastPoll   time.Time
-	deadSince  map[string]time.Time // by storage ID
+	witnessedAt time.Time    // when a majority had first stored the ID of the starting run
+	firstEpoch  *uint64      // of the first record that this process has read from the bucket
+	joining     *record.Disk // the entry of the last attempt to join, until the first run begins
+	registered  bool         // true if that attempt was a registration
+	lastPoll    time.Time
+	deadSince   map[string]time.Time // by storage ID
 	// These fields describe the latest other disk with this instance ID.
 	duplicateJoined uint64
 	duplicateSeen   time.Time
 
-	uploaded  atomic.Pointer[record.Report] // has only the fields about uploads
-	storedRun atomic.Pointer[record.StoredRun]
-	scaleDown scaleDown
+	uploaded atomic.Pointer[record.Report] // has only the fields about uploads
 }
 
 // New returns a Membership and registers its handlers with opts.Members. It returns an error if the
 // disk must not be used with the configured instance ID, zone or replication factor.
 func New(opts Options) (*Membership, error) {
+	p := &process{opts: opts, disk: opts.Disk, node: opts.Node, log: opts.Log}
+	records := &recordClient{process: p, shared: &SharedBucketCheck{Bucket: opts.Bucket, Node: opts.Node}}
 	m := &Membership{
-		opts: opts, disk: opts.Disk, node: opts.Node, log: opts.Log, ready: make(chan struct{}),
-		scaleDown: scaleDown{wake: make(chan struct{}, 1)},
-		shared:    &SharedBucketCheck{Bucket: opts.Bucket, Node: opts.Node},
-		receipts:  newReceipts(opts.Disk.dir, opts.Bucket),
+		process: p, records: records, receipts: newReceipts(opts.Disk.dir, opts.Bucket), ready: make(chan struct{}),
+		scaleDown: &scaleDown{process: p, records: records, wake: make(chan struct{}, 1)},
+		witnesses: &witnessClient{process: p, records: records},
 	}
+	p.announce = m.announceChange
 	m.uploaded.Store(&record.Report{})
-	m.storedRun.Store(&record.StoredRun{})
-	witnessMethod.Handle(opts.Members, m.serveWitness)
-	operatorMethod.Handle(opts.Members, memberrpc.HTTPHandler(http.MethodPost, m.serveOperator))
-	return m, errors.Join(m.checkPosition(m.disk.state.Load().self), m.loadPrevious(), m.loadPrepared())
+	m.witnesses.storedRun.Store(&record.StoredRun{})
+	witnessMethod.Handle(opts.Members, opts.Disk.serveWitness)
+	operatorMethod.Handle(opts.Members, memberrpc.HTTPHandler(http.MethodPost, operator{p, records}.ServeHTTP))
+	return m, errors.Join(m.checkPosition(m.disk.state.Load().Self), m.loadPrevious(), m.loadPrepared())
 }
 
 // Service returns a service whose start blocks until the ingester accepts writes. Start it after the gRPC
@@ -145,15 +163,15 @@ func (m *Membership) stopping(error) error {
 	left, err := m.leaveIfPrepared()
 	m.cancel()
 	m.loops.Wait()
-	finishReceipts(m.receipts, m.shared.findRuns, m.log)
+	finishReceipts(m.receipts, m.records.shared.findRuns, m.log)
 	if left {
-		return m.forgetCluster()
+		return m.forgetCluster(m.receipts.Path)
 	}
 
 	// A witness that has restarted since the last repetition could not confirm this run.
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
-	m.repeatRun(ctx)
+	m.witnesses.repeatRun(ctx)
 	return err
 }
 
@@ -200,49 +218,38 @@ func (m *Membership) takeSteps(ctx context.Context) {
 
 // becomeWritable takes steps until the disk accepts writes. An error is the reason why it must wait.
 func (m *Membership) becomeWritable(ctx context.Context) (err error) {
-	for err == nil {
-		switch s := m.disk.state.Load(); {
-		case ctx.Err() != nil:
-			return ctx.Err()
-		case s.self == nil && m.scaleDown.leaving.Load():
+	for err == nil && ctx.Err() == nil {
+		s := m.disk.state.Load()
+		misplaced := m.checkPosition(s.Self)
+		inputs := diskstate.Process{Joining: m.joining != nil, Leaving: m.leaving.Load(), Misplaced: misplaced != nil}
+		switch s.Next(inputs) {
+		case diskstate.Done:
 			return nil
-		case s.self == nil:
+		case diskstate.Join:
 			err = m.join(ctx)
-		case m.joining != nil:
+		case diskstate.BeginFirstRun:
 			err = m.beginFirstRun(ctx, s.Record)
-		case s.Diverged:
-			err = m.endDivergence(ctx)
-		case m.checkPosition(s.self) != nil:
-			return m.checkPosition(s.self)
-		case s.Record.Phase != record.Open:
-			return s.Record.CheckOpen()
-		case s.self.Abandoned != 0:
-			return m.awaitRelease()
-		case s.Phase != running:
+		case diskstate.EndDivergence:
+			err = m.records.endDivergence(ctx)
+		case diskstate.RejectPosition:
+			err = misplaced
+		case diskstate.AwaitOpenRecord:
+			err = s.Record.CheckOpen()
+		case diskstate.AwaitRelease:
+			err = fmt.Errorf("this disk was removed from the ring, and can join again after its release: %s",
+				strings.Join(m.node.Ring().Waits(), ". "))
+		case diskstate.ProveStart:
 			err = m.proveStart(ctx)
-		case !s.readable():
+		case diskstate.RecordUnprovenStart:
 			err = m.recordUnprovenStart(ctx)
-		case s.self.Retired != 0:
-			return m.awaitRelease()
-		case !s.active():
+		case diskstate.Introduce:
 			err = m.introduce(ctx, s)
-		default:
-			return nil
 		}
 	}
-	return err
+	return cmp.Or(err, ctx.Err())
 }
 
-func (m *Membership) awaitRelease() error {
-	if m.scaleDown.leaving.Load() {
-		return nil
-	}
-	return fmt.Errorf("this disk was removed from the ring, and can join again after its release: %s",
-		strings.Join(m.node.Ring().Waits(), ". "))
-}
-
-// announce gossips the state and the report of this ingester if they have changed.
-func (m *Membership) announce() {
+func (m *Membership) announceChange() {
 	before := m.node.Self()
 	after := before
 	if m.describe(&after); after.State != before.State || after.Report != before.Report {
@@ -252,20 +259,11 @@ func (m *Membership) announce() {
 
 func (m *Membership) describe(self *ring.Member) {
 	s := m.disk.state.Load()
-	switch {
-	case m.scaleDown.leaving.Load():
-		self.State = ring.Leaving
-	case !s.writable():
-		self.State = ring.Joining
-	case m.scaleDown.preparedAt.Load() != 0:
-		self.State = ring.ReadOnly
-	default:
-		self.State = ring.Active
-	}
+	self.State = m.ringState(s)
 	// Until the witnesses have stored the run ID, a restore could erase a stored record unnoticed.
-	if s.Phase == running && s.Record != nil {
+	if s.Phase == diskstate.Running && s.Record != nil {
 		self.Report = *m.uploaded.Load()
-		self.Report.Run, self.Report.Receipt = *m.storedRun.Load(), m.receipts.Number()
-		self.Report.Stored, self.Report.Active = s.Record.Epoch, s.active()
+		self.Report.Run, self.Report.Receipt = *m.witnesses.storedRun.Load(), m.receipts.Number()
+		self.Report.Stored, self.Report.Active = s.Record.Epoch, s.Active()
 	}
 }

@@ -285,12 +285,13 @@ func TestMemberCannotChangePosition(t *testing.T) {
 func TestForgetNeedsAcceptedLoss(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		s := newFixture(t)
-		require.NoError(t, s.update(t.Context(), func(next *record.Record) error {
+		require.NoError(t, s.records.update(t.Context(), func(next *record.Record) error {
 			return next.Join(record.Disk{StorageID: "dead", Instance: "dead", Zone: "a", Ordinal: 1}, 1)
 		}))
 		forget := func(query string) int {
 			w := httptest.NewRecorder()
-			s.serveOperator(w, httptest.NewRequest(http.MethodPost, "/?operation=forget&instance="+query, nil))
+			r := httptest.NewRequest(http.MethodPost, "/?operation=forget&instance="+query, nil)
+			operator{s.process, s.records}.ServeHTTP(w, r)
 			return w.Code
 		}
 		require.Equal(t, http.StatusBadRequest, forget(""))

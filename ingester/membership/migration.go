@@ -2,11 +2,13 @@ package membership
 
 import (
 	"cmp"
+	"crypto/rand"
 	"errors"
 	"fmt"
 
 	"github.com/duramendb/duramen/internal/datadir"
 	"github.com/duramendb/duramen/internal/migrate"
+	"github.com/duramendb/duramen/ring/diskstate"
 	"github.com/duramendb/duramen/ring/record"
 )
 
@@ -60,14 +62,7 @@ func (m *Membership) loadPrevious() (err error) {
 
 // registers reports whether this disk enters the record through record.Record.Register.
 func (m *Membership) registers(rec *record.Record) bool {
-	switch {
-	case rec.Phase == record.Open:
-		return false
-	case rec.Find(m.disk.dir.StorageID()) != nil:
-		return true
-	default: // The reservation of another single node must stay.
-		return m.previous != nil && rec.Phase != record.Reserved
-	}
+	return rec.NeedsRegistration(m.disk.dir.StorageID(), m.previous != nil)
 }
 
 // register adds this disk and the disks of its previous ring to next.
@@ -82,13 +77,12 @@ func (m *Membership) register(next *record.Record) error {
 }
 
 // carryOver adds the history of a registered disk to its state. p may be nil.
-func (p *previousRing) carryOver(s *state) {
+func (p *previousRing) carryOver(s *diskstate.State) {
 	if p == nil {
 		return
 	}
 	s.HadPeers = s.HadPeers || p.floor != 0
 	if p.damaged {
-		s.becomeUnproven("release 0.1.0 had detected a loss")
-		s.Losses++
+		s.ReportLoss("release 0.1.0 had detected a loss", rand.Text())
 	}
 }

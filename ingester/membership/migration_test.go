@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/datadir"
+	"github.com/duramendb/duramen/ring/diskstate"
 	"github.com/duramendb/duramen/ring/record"
 )
 
@@ -55,7 +56,7 @@ func TestReadLegacyRing(t *testing.T) {
 }
 
 func TestUpgradeCannotChangeFactor(t *testing.T) {
-	m := &Membership{disk: openDisk(t, legacyDir(t, legacySelf), t.TempDir(), "boot")}
+	m := &Membership{process: &process{disk: openDisk(t, legacyDir(t, legacySelf), t.TempDir(), "boot")}}
 	m.opts = Options{Instance: "i", Zone: "a", Factor: 3}
 	require.NoError(t, m.loadPrevious())
 	m.opts.Factor = 5
@@ -65,7 +66,7 @@ func TestUpgradeCannotChangeFactor(t *testing.T) {
 func TestNewReservationRejectsSamplesOfClusterMember(t *testing.T) {
 	member := func(hadPeers bool) *datadir.Dir {
 		d := openDisk(t, legacyDir(t), t.TempDir(), "boot")
-		require.NoError(t, d.update(func(s *state) { s.Generation, s.HadPeers = 1, hadPeers }))
+		require.NoError(t, d.update(func(s *diskstate.State) { s.Generation, s.HadPeers = 1, hadPeers }))
 		return d.dir
 	}
 	drained := member(true)

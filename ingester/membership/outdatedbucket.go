@@ -1,7 +1,6 @@
 package membership
 
 import (
-	"cmp"
 	"context"
 	"log/slog"
 	"path/filepath"
@@ -52,27 +51,16 @@ func (m *Membership) advanceReceipts(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, bucketTimeout)
 	defer cancel()
 	// Numbers that were raised in a copy would make the cluster's bucket look outdated.
-	if err := m.shared.findRuns(ctx); err != nil {
+	if err := m.records.shared.findRuns(ctx); err != nil {
 		return err
 	}
 	return m.receipts.Advance(ctx, m.node.Ring().Record().Cluster, func() error {
-		if err := m.confirmOutdatedBucket(ctx); err != nil {
+		if err := m.records.confirmOutdatedBucket(ctx); err != nil {
 			return err
 		}
-		return m.update(ctx, func(next *record.Record) error {
+		return m.records.update(ctx, func(next *record.Record) error {
 			next.LoseBefore(m.opts.Now().UnixMilli())
 			return nil
 		})
 	})
-}
-
-// confirmOutdatedBucket is called if a receipt is missing. It returns an error if the other ingesters use
-// another bucket, because the cluster has then lost nothing.
-func (m *Membership) confirmOutdatedBucket(ctx context.Context) error {
-	if err := cmp.Or(m.shared.findRuns(ctx), m.shared.findReceipt(ctx)); err != nil {
-		return err
-	}
-	m.log.Error("the bucket lacks earlier uploads of this cluster; see docs/how-to/backup-and-restore.md",
-		"bucket", m.opts.Bucket.Name())
-	return nil
 }

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/duramendb/duramen/ring/diskstate"
 	"github.com/duramendb/duramen/ring/gossip"
 	"github.com/duramendb/duramen/ring/record"
 )
@@ -18,45 +19,32 @@ const witnessTimeout = 10 * time.Second
 
 // proveStart begins a new run. It returns an error until a majority of the witnesses has stored its ID.
 func (m *Membership) proveStart(ctx context.Context) error {
-	if m.testimony.run == "" {
-		t := newTestimony(rand.Text(), "")
-		if err := m.disk.update(func(s *state) {
-			if s.Phase == stopped {
-				t.stoppedRun = s.Run
-			} else {
-				s.becomeUnproven("the previous start was interrupted, or the state file was lost")
-			}
-			s.Run, s.Phase = t.run, starting
-		}); err != nil {
+	t := &m.witnesses.testimony
+	if t.Run == "" {
+		var begun diskstate.Testimony
+		if err := m.disk.update(func(s *diskstate.State) { begun = s.BeginRun(rand.Text(), rand.Text()) }); err != nil {
 			return err
 		}
-		m.testimony = t
+		*t = begun
 	}
 
-	t := &m.testimony
-	decided := func(c tally) bool { return c.proven() || c.witnessed() && (t.stoppedRun == "" || !c.provable()) }
-	c, failures := m.callWitnesses(ctx, decided)
-	if c.witnessed() && t.witnessedAt.IsZero() {
-		t.witnessedAt = time.Now()
+	c, failures := m.witnesses.call(ctx, func(c diskstate.Tally) bool { return t.Suffices(c, false) })
+	if c.Witnessed() && m.witnessedAt.IsZero() {
+		m.witnessedAt = time.Now()
 	}
-	if !c.witnessed() || !decided(c) && time.Since(t.witnessedAt) < witnessTimeout {
+	if !t.Suffices(c, time.Since(m.witnessedAt) >= witnessTimeout) {
 		return awaitWitnesses(c, failures)
 	}
-	return m.beginServing(t.run, func(s *state) {
-		if !c.proven() {
-			s.becomeUnproven(fmt.Sprintf("only %d of %d witnesses confirm that the disk is current",
-				c.confirmed, c.total))
-		}
-	})
+	return m.beginServing(t.Run, func(s *diskstate.State) { s.Serve(t.Run, c, rand.Text()) })
 }
 
-func awaitWitnesses(c tally, failures []string) error {
+func awaitWitnesses(c diskstate.Tally, failures []string) error {
 	return fmt.Errorf("%d of %d witnesses must confirm this start, but these do not respond (%s): %s",
-		record.Majority(c.total), c.total, strings.Join(failures, "; "), record.Options)
+		record.Majority(c.Total), c.Total, strings.Join(failures, "; "), record.Options)
 }
 
-// beginServing saves that a run serves requests, together with the given change.
-func (m *Membership) beginServing(run string, change func(*state)) error {
+// beginServing creates the marker of a run, and then saves the change with which that run serves requests.
+func (m *Membership) beginServing(run string, change func(*diskstate.State)) error {
 	err := m.disk.marker.Create(m.disk.markerPaths, m.disk.bootID+run)
 	if err != nil {
 		err = fmt.Errorf("each crash of this ingester will make the other zones upload their samples; set "+
@@ -64,10 +52,7 @@ func (m *Membership) beginServing(run string, change func(*state)) error {
 	}
 	m.node.SetProblem(gossip.ProblemMarker, err)
 
-	return m.disk.update(func(s *state) {
-		s.Run, s.Phase = run, running
-		change(s)
-	})
+	return m.disk.update(change)
 }
 
 // recordUnprovenStart marks this disk as unproven in the record.
@@ -75,15 +60,15 @@ func (m *Membership) recordUnprovenStart(ctx context.Context) error {
 	const needsBucket = "the disk may have lost samples (%s), and the ingester needs the bucket to record that: %w"
 	s := m.disk.state.Load()
 	reason := cmp.Or(s.Unproven, "another copy of the disk has run since")
-	if _, err := m.refresh(ctx); err != nil {
+	if _, err := m.records.refresh(ctx); err != nil {
 		return fmt.Errorf(needsBucket, reason, err)
 	}
-	m.testimony = newTestimony(s.Run, "")
-	if c, failures := m.callWitnesses(ctx, tally.witnessed); !c.witnessed() {
+	m.witnesses.testimony = diskstate.NewTestimony(s.Run)
+	if c, failures := m.witnesses.call(ctx, diskstate.Tally.Witnessed); !c.Witnessed() {
 		return awaitWitnesses(c, failures)
 	}
 
-	rec, err := m.put(ctx, func(next *record.Record) error {
+	rec, err := m.records.put(ctx, func(next *record.Record) error {
 		self := next.Find(s.StorageID)
 		if self == nil || self.Abandoned != 0 {
 			return errors.New("the disk was removed from the ring")
@@ -91,27 +76,18 @@ func (m *Membership) recordUnprovenStart(ctx context.Context) error {
 		if m.previous != nil && m.previous.self == nil { // A single node has used the disk in between.
 			next.AssumeOneReplica()
 		}
-		next.MarkUnproven(self, s.Losses > 0, m.sampleHorizon())
+		next.MarkUnproven(self, s.Losses > 0, m.records.sampleHorizon())
 		return nil
 	})
 	if err != nil {
 		return fmt.Errorf(needsBucket, reason, err)
 	}
 
-	if err := m.disk.update(func(next *state) {
-		next.adopt(rec)
-		next.Generation = rec.Find(s.StorageID).Generation()
-		if s.Unproven == "" {
-			next.forgetWitnessed()
-		}
-		if next.Losses == s.Losses { // A later loss needs another fence.
-			next.Unproven, next.Losses = "", 0
-		}
-	}); err != nil {
+	if err := m.disk.update(func(next *diskstate.State) { next.AdoptUnprovenStart(rec, s, rand.Text()) }); err != nil {
 		return err
 	}
 	m.previous = nil
 	m.log.Warn("disk is unproven, so queries need the other zones until those have uploaded their samples",
 		"reason", reason, "epoch", rec.Epoch)
-	return m.spread(ctx, rec)
+	return m.records.spread(ctx, rec)
 }

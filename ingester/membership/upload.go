@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/ring/diskstate"
 	"github.com/duramendb/duramen/ring/gossip"
 )
 
@@ -37,23 +38,23 @@ func (m *Membership) uploadForChanges(ctx context.Context) {
 	}
 }
 
-func (m *Membership) needsUpload(s *state) bool {
-	return s.readable() && s.Record.NeedsUpload(*s.self, *m.uploaded.Load(), m.node.Ring().Running)
+func (m *Membership) needsUpload(s *diskstate.State) bool {
+	return s.Readable() && s.Record.NeedsUpload(*s.Self, *m.uploaded.Load(), m.node.Ring().Running)
 }
 
 // upload uploads the samples that precede the stored record, and reports that.
 func (m *Membership) upload(ctx context.Context, observe func(error)) error {
 	for range maxQuietPeriods {
 		s := m.disk.state.Load()
-		if !s.writable() || service.Wait(ctx, quietPeriod) != nil || m.disk.Record().Fence == s.Record.Fence {
+		if !s.Writable() || service.Wait(ctx, quietPeriod) != nil || m.disk.Record().Fence == s.Record.Fence {
 			break
 		}
 	}
-	if _, err := m.refresh(ctx); err != nil {
+	if _, err := m.records.refresh(ctx); err != nil {
 		return err
 	}
 	// The record must not rely on blocks that queries cannot find.
-	if err := m.shared.check(ctx); err != nil {
+	if err := m.records.shared.check(ctx); err != nil {
 		return err
 	}
 	before := m.disk.state.Load()
@@ -62,21 +63,15 @@ func (m *Membership) upload(ctx context.Context, observe func(error)) error {
 	}
 
 	m.log.Info("uploading all samples for a change of the ring", "epoch", before.Record.Epoch)
-	floor, err := m.opts.Ingester.UploadAccepted(ctx, before.self.Retired == 0, observe)
+	floor, err := m.opts.Ingester.UploadAccepted(ctx, before.Self.Retired == 0, observe)
 	if err != nil {
 		return err
 	}
-	if after := m.disk.state.Load(); !after.readable() || after.Generation != before.Generation {
+	if after := m.disk.state.Load(); !after.Readable() || after.Generation != before.Generation {
 		return nil // The upload has revealed a loss, which the record must show first.
 	}
 
-	report := *m.uploaded.Load()
-	report.Uploaded, report.Floor = before.Record.Epoch, max(report.Floor, floor)
-	if before.self.Unproven { // The disk may have lost samples that it had uploaded.
-		report.Floor = max(report.Floor, m.opts.Now().UnixMilli())
-	} else {
-		report.UploadedProven = report.Uploaded
-	}
+	report := m.uploaded.Load().AfterUpload(before.Record.Epoch, before.Self.Unproven, floor, m.opts.Now().UnixMilli())
 	m.uploaded.Store(&report)
 	m.announce()
 	return nil

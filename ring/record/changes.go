@@ -19,6 +19,21 @@ type Report struct {
 	Receipt uint64 `json:"receipt,omitempty"`
 }
 
+// AfterUpload returns the report of a disk that has stored epoch, and then uploaded all its samples. floor is
+// a time after these samples.
+func (r Report) AfterUpload(epoch uint64, unproven bool, floor, now int64) Report {
+	r.Uploaded, r.Floor = epoch, max(r.Floor, floor)
+	if unproven { // The disk may have lost samples that it had uploaded.
+		r.Floor = max(r.Floor, now)
+	} else {
+		r.UploadedProven = epoch
+	}
+	return r
+}
+
+// Reveals reports whether the disk informs each querier of the given epoch. See CheckIntroduced.
+func (r Report) Reveals(epoch uint64) bool { return r.Active && r.Stored >= epoch }
+
 // StoredRun is a run ID together with its version in the bucket.
 type StoredRun struct {
 	ID      string `json:"id"`
@@ -28,34 +43,39 @@ type StoredRun struct {
 // Reports maps storage IDs to the latest known reports.
 type Reports map[string]Report
 
-// uploads describes the uploads that complete a pending change.
-type uploads struct {
+// Uploads describes the uploads that complete a pending change.
+type Uploads struct {
 	fence      uint64
 	exceptZone string
 	proven     bool // true if only the upload of a proven disk counts
 }
 
-func (r *Record) factorUploads() uploads { return uploads{fence: r.FactorFence} }
+// FactorUploads returns the uploads that end the change of the replication factor.
+func (r *Record) FactorUploads() Uploads { return Uploads{fence: r.FactorFence} }
 
-// settleUploads accepts unproven peers, because two unproven zones would otherwise wait for each other.
-func settleUploads(d Disk) uploads { return uploads{fence: d.Started, exceptZone: d.Zone} }
+// SettleUploads returns the uploads that settle the start of d. Unproven peers count, because two unproven
+// zones would otherwise wait for each other.
+func SettleUploads(d Disk) Uploads { return Uploads{fence: d.Started, exceptZone: d.Zone} }
 
-func releaseUploads(d Disk) uploads {
-	return uploads{fence: d.Retired, exceptZone: d.Zone, proven: d.Abandoned == 0}
+// ReleaseUploads returns the uploads with which the peers of a retired disk replace it.
+func ReleaseUploads(d Disk) Uploads {
+	return Uploads{fence: d.Retired, exceptZone: d.Zone, proven: d.Abandoned == 0}
 }
 
-func (u uploads) includes(d Disk) bool {
+func (u Uploads) includes(d Disk) bool {
 	return d.Joined <= u.fence && d.Abandoned == 0 && d.Zone != u.exceptZone
 }
 
-// awaited returns a function that reports whether the upload of a disk is still missing.
-func (u uploads) awaited(reports Reports) func(Disk) bool {
-	return func(d Disk) bool {
-		if u.proven {
-			return u.includes(d) && reports[d.StorageID].UploadedProven < u.fence
-		}
-		return u.includes(d) && reports[d.StorageID].Uploaded < u.fence
+// Awaits reports whether the upload of a disk with the given report is still missing.
+func (u Uploads) Awaits(d Disk, report Report) bool {
+	if u.proven {
+		return u.includes(d) && report.UploadedProven < u.fence
 	}
+	return u.includes(d) && report.Uploaded < u.fence
+}
+
+func (u Uploads) awaited(reports Reports) func(Disk) bool {
+	return func(d Disk) bool { return u.Awaits(d, reports[d.StorageID]) }
 }
 
 // Pending reports whether Advance has a change to complete.
@@ -68,40 +88,68 @@ func (r *Record) Pending() bool {
 // completed changes. now is used only for the floor of samples that have no other replica.
 func (r *Record) Advance(reports Reports, now int64) (completed []string) {
 	if r.Phase != Open {
-		if r.first(awaitsRegistration) != nil {
+		if !r.EndMigration() {
 			return nil
 		}
-		r.Phase = Open
-		r.AssumeOneReplica() // The earlier deployment may have lost replicas unnoticed.
 		completed = append(completed, "open the record")
 	}
 
-	// A disk may have uploaded samples before it lost them, and no report covers these.
-	var minFloor int64
-	if r.GuaranteedReplicas() == 1 || r.first(func(d Disk) bool { return d.Abandoned != 0 }) != nil {
-		minFloor = now
-	}
+	minFloor := r.MinFloor(now)
 	for i := range r.Disks {
-		if d := &r.Disks[i]; d.Unproven && r.consume(settleUploads(*d), reports, minFloor) {
-			d.Unproven, d.Damaged = false, false
+		if d := &r.Disks[i]; r.Settle(d, reports, minFloor) {
 			completed = append(completed, "settle "+d.Instance)
 		}
 	}
-	for i, d := range slices.Backward(r.Disks) {
-		if d.Retired != 0 && r.consumeRelease(d, reports, minFloor) {
-			r.Disks = slices.Delete(r.Disks, i, i+1)
+	for _, d := range slices.Backward(r.Disks) {
+		if r.Release(d, reports, minFloor) {
 			completed = append(completed, "release "+d.Instance)
 		}
 	}
-	if r.PreviousFactor != 0 && r.consume(r.factorUploads(), reports, minFloor) {
-		r.PreviousFactor, r.FactorFence = 0, 0
+	if r.EndFactorChange(reports, minFloor) {
 		completed = append(completed, "end the change of the replication factor")
 	}
 	return completed
 }
 
+// MinFloor returns the lowest floor with which a change may complete. A disk may have uploaded samples before
+// it lost them, and no report covers these if they had no other replica.
+func (r *Record) MinFloor(now int64) int64 {
+	if r.GuaranteedReplicas() == 1 || r.first(func(d Disk) bool { return d.Abandoned != 0 }) != nil {
+		return now
+	}
+	return 0
+}
+
+// Settle completes an unproven start of d, which must point into r. Like the other steps of Advance, it returns
+// false and changes nothing if there is no such change, or if the reports are not sufficient.
+func (r *Record) Settle(d *Disk, reports Reports, minFloor int64) bool {
+	if d.Unproven && r.consume(SettleUploads(*d), reports, minFloor) {
+		d.Unproven, d.Damaged = false, false
+		return true
+	}
+	return false
+}
+
+// Release removes a retired disk. See Settle.
+func (r *Record) Release(d Disk, reports Reports, minFloor int64) bool {
+	if d.Retired != 0 && r.consumeRelease(d, reports, minFloor) {
+		r.Disks = slices.DeleteFunc(r.Disks, func(other Disk) bool { return other == d })
+		return true
+	}
+	return false
+}
+
+// EndFactorChange drops the previous replication factor. See Settle.
+func (r *Record) EndFactorChange(reports Reports, minFloor int64) bool {
+	if r.PreviousFactor != 0 && r.consume(r.FactorUploads(), reports, minFloor) {
+		r.PreviousFactor, r.FactorFence = 0, 0
+		return true
+	}
+	return false
+}
+
 // consume reports whether the uploads are complete. If so, it raises the floor above their samples.
-func (r *Record) consume(u uploads, reports Reports, floor int64) bool {
+func (r *Record) consume(u Uploads, reports Reports, floor int64) bool {
 	if r.first(u.awaited(reports)) != nil {
 		return false
 	}
@@ -120,13 +168,13 @@ func (r *Record) consumeRelease(d Disk, reports Reports, minFloor int64) bool {
 		r.RaiseFloor(own.Floor)
 		return true
 	}
-	return r.peersSuffice(d) && r.consume(releaseUploads(d), reports, minFloor)
+	return r.peersSuffice(d) && r.consume(ReleaseUploads(d), reports, minFloor)
 }
 
 // lacksRetirement returns a function that reports whether a peer of d has yet to store its retirement.
 func lacksRetirement(d Disk, reports Reports) func(Disk) bool {
 	return func(peer Disk) bool {
-		return releaseUploads(d).includes(peer) && reports[peer.StorageID].Stored < d.Retired
+		return ReleaseUploads(d).includes(peer) && reports[peer.StorageID].Stored < d.Retired
 	}
 }
 
@@ -139,20 +187,19 @@ func (r *Record) peersSuffice(d Disk) bool {
 // NeedsUpload reports whether a pending change waits for an upload of self. running reports whether
 // a disk can upload its own samples, which saves the uploads of all its peers.
 func (r *Record) NeedsUpload(self Disk, report Report, running func(Disk) bool) bool {
-	reports := Reports{self.StorageID: report}
 	switch {
 	case r.Phase != Open:
 		return false
-	case r.PreviousFactor != 0 && r.factorUploads().awaited(reports)(self):
+	case r.PreviousFactor != 0 && r.FactorUploads().Awaits(self, report):
 		return true
 	case !self.Unproven && report.UploadedProven < self.Retired:
 		return true
 	}
 	return slices.ContainsFunc(r.Disks, func(d Disk) bool {
-		if d.Unproven && settleUploads(d).awaited(reports)(self) {
+		if d.Unproven && SettleUploads(d).Awaits(self, report) {
 			return true
 		}
-		if d.Retired == 0 || !releaseUploads(d).awaited(reports)(self) {
+		if d.Retired == 0 || !ReleaseUploads(d).Awaits(self, report) {
 			return false
 		}
 		return d.Abandoned != 0 || !self.Unproven && !running(d) && r.peersSuffice(d)

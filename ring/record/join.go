@@ -3,6 +3,7 @@ package record
 import (
 	"errors"
 	"fmt"
+	"math"
 )
 
 // Join adds a new disk to an open record, and retires the previous disk of its instance. If d.Ordinal is
@@ -45,6 +46,17 @@ func (r *Record) add(d Disk) {
 	}
 	d.Joined = r.Epoch
 	r.Disks = append(r.Disks, d)
+}
+
+// CheckReachable returns an error if a new disk of an instance could not complete its join. Queries need each
+// disk in the record, so such a disk must stay out. reached holds the storage IDs of the active disks that have
+// responded. See NeedsUpload for running.
+func (r *Record) CheckReachable(instance string, reached map[string]bool, running func(Disk) bool) error {
+	return r.CheckIntroduced(math.MaxUint64, func(d Disk) bool {
+		// With 2 zones, the disk that the new disk replaces can be the only one of a required zone.
+		replaced := d.Instance == instance && len(r.Witnesses(d.Zone)) == 1
+		return reached[d.StorageID] || replaced && len(r.RemovalRisks(d, running)) == 0
+	})
 }
 
 // CheckIntroduced returns an error if a querier with an epoch before joined could still reach a read

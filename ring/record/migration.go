@@ -14,6 +14,13 @@ func (r *Record) Reserve(storageID, name string) {
 	r.add(Disk{StorageID: storageID, Instance: name, Unregistered: true})
 }
 
+// NeedsRegistration reports whether a disk enters the record through Register instead of Join. hasPrevious is
+// true if the disk has received samples without a record.
+func (r *Record) NeedsRegistration(storageID string, hasPrevious bool) bool {
+	// The reservation of another single node must stay.
+	return r.Phase != Open && (r.Find(storageID) != nil || hasPrevious && r.Phase != Reserved)
+}
+
 // Register adds a disk whose samples were written without a record, and the other disks of its
 // previous ring. The record must be empty or not open. Advance opens it after all these disks have
 // registered. Only the factor of the first registration applies.
@@ -31,6 +38,16 @@ func (r *Record) Register(self Disk, others []Disk, factor int) {
 		}
 	}
 	r.Find(self.StorageID).Unregistered = false
+}
+
+// EndMigration opens a record that is not open, unless a disk has yet to register. It reports whether it has done so.
+func (r *Record) EndMigration() bool {
+	if r.first(awaitsRegistration) != nil {
+		return false
+	}
+	r.Phase = Open
+	r.AssumeOneReplica() // The earlier deployment may have lost replicas unnoticed.
+	return true
 }
 
 func awaitsRegistration(d Disk) bool { return d.Unregistered && d.Abandoned == 0 }

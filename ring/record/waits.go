@@ -20,7 +20,7 @@ func (r *Record) Waits(reports Reports, running func(Disk) bool) (waits []string
 	}
 	if r.PreviousFactor != 0 {
 		waits = append(waits, fmt.Sprintf("the change of the replication factor from %d to %d needs uploads; %s",
-			r.PreviousFactor, r.Factor, r.describeAwaited(r.factorUploads().awaited(reports))))
+			r.PreviousFactor, r.Factor, r.describeAwaited(r.FactorUploads().awaited(reports))))
 	}
 	for _, d := range r.Disks {
 		switch {
@@ -28,7 +28,7 @@ func (r *Record) Waits(reports Reports, running func(Disk) bool) (waits []string
 			return waits
 		case d.Unproven:
 			waits = append(waits, fmt.Sprintf("the unproven start of %s needs the uploads of the other zones; %s",
-				d.Instance, r.describeAwaited(settleUploads(d).awaited(reports))))
+				d.Instance, r.describeAwaited(SettleUploads(d).awaited(reports))))
 		case d.Retired != 0:
 			waits = append(waits, fmt.Sprintf("a disk of %s stays in the ring until its samples are in the bucket; %s",
 				d.Instance, r.describeAwaited(r.blocksRelease(d, reports, running(d)))))
@@ -43,7 +43,7 @@ func (r *Record) blocksRelease(d Disk, reports Reports, running bool) func(Disk)
 	case reports[d.StorageID].UploadedProven >= d.Retired:
 		return lacksRetirement(d, reports)
 	case d.Abandoned != 0 || !running && r.peersSuffice(d):
-		return releaseUploads(d).awaited(reports)
+		return ReleaseUploads(d).awaited(reports)
 	default:
 		return func(other Disk) bool { return other.StorageID == d.StorageID }
 	}

@@ -24,7 +24,7 @@ var mutations = []struct{ rule, scenario, file, code, replacement string }{
 		"return s.Record.Epoch, s.Generation, nil", "return 1, s.Generation, nil",
 	},
 	{
-		"2 write", "TestDistributorCutOffWithForgottenIngester", "ingester/membership/disk.go",
+		"2 write", "TestDistributorCutOffWithForgottenIngester", "ring/diskstate/state.go",
 		"epoch < s.Record.Fence", "false",
 	},
 	{"3 join", "TestNewIngestersReachOnlyTheBucket", "ring/record/join.go", "have >= need", "true"},
@@ -34,12 +34,12 @@ var mutations = []struct{ rule, scenario, file, code, replacement string }{
 	},
 	{"5 marker", "TestRestoreWithoutWitness", "ingester/membership/marker/marker.go", "outside) > 1", "outside) == 2"},
 	{
-		"5 witnesses", "TestBackupOfCleanStopRestored", "ingester/membership/witness.go",
-		"t.replaced[w.StorageID] == t.stoppedRun", "true",
+		"5 witnesses", "TestBackupOfCleanStopRestored", "ring/diskstate/witness.go",
+		"t.replaced[w.StorageID] == t.StoppedRun", "true",
 	},
 	{
 		"6 settle", "TestRestoredDisk", "ring/record/changes.go",
-		"r.consume(settleUploads(*d), reports, minFloor)", "true",
+		"r.consume(SettleUploads(*d), reports, minFloor)", "true",
 	},
 	{"floor", "TestRestoredDisk", "ring/record/record.go", "max(r.Floor, floor)", "0"},
 	{"generation", "TestSnapshotReturnsToItsHost", "ring/record/record.go", "max(d.Joined, d.Started)", "d.Joined"},
@@ -57,7 +57,7 @@ var mutations = []struct{ rule, scenario, file, code, replacement string }{
 	},
 	{
 		"second cluster", "TestSamplesOfSecondClusterAreKept", "ingester/membership/bucket.go",
-		"next.RaiseFloor(m.sampleHorizon())", "",
+		"next.RaiseFloor(c.sampleHorizon())", "",
 	},
 	{"lost range", "TestWALRemovedInTwoZones", "ring/record/loss.go", ">= r.GuaranteedReplicas()", "< 0"},
 	{
