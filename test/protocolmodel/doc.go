@@ -1,6 +1,10 @@
 // Package protocolmodel checks the membership protocol by exhaustive search of small clusters.
-// Decision 0083 specifies the protocol and lists the limits of the model. The model imports no
-// product code.
+// Decision 0083 specifies the protocol and lists the limits of the model.
+//
+// The model schedules the steps and the faults. The decisions come from the product: ring/record changes the
+// record, ring/diskstate admits writes and proves starts, and package ring selects the zones and the quorums.
+// view_test.go converts the state for these calls. The product has no switch for a safeguard, so the model
+// disables one by falsifying an argument or by ignoring a result.
 //
 // The tests check two properties:
 //

@@ -1,38 +1,32 @@
 package protocolmodel
 
-// factors returns the old and the new replication factor of record e. They differ only during a
-// change. Reads, writes and joins must satisfy both.
-func (m *model) factors(s *state, e epoch) [2]int {
-	from, to := m.factor, m.newFactor
-	if m.origin == stoppedLegacyCluster {
-		to = m.factor
+import "github.com/duramendb/duramen/ring/record"
+
+// factors returns the replication factor of record e, and the previous factor during a change.
+func (m *model) factors(r *history, e epoch) (factor, previous uint8) {
+	from, to := uint8(m.factor), uint8(m.newFactor)
+	migrates := m.origin == stoppedLegacyCluster
+	if migrates {
+		to = from
 		if m.enforces(migrationAssumesOneReplica) {
 			from = 1
 		}
 	}
 
 	switch {
-	case s.record.changeEnded.by(e):
-		return [2]int{to, to}
-	case s.record.changeBegan.by(e) && m.enforces(changeUsesBothFactors):
-		return [2]int{from, to}
+	case r.changeEnded.by(e):
+		return to, 0
+	case !r.changeBegan.by(e) && !migrates:
+		return from, 0
+	case !m.enforces(changeUsesBothFactors):
+		return from, from
 	default:
-		return [2]int{from, from}
+		return to, from
 	}
 }
 
-func (m *model) writeQuorum(s *state, e epoch) int {
-	factors := m.factors(s, e)
-	return majority(max(factors[0], factors[1]))
-}
-
-// guaranteedReplicas returns the smallest write quorum of any sample above the floor.
-func (m *model) guaranteedReplicas(s *state) int {
-	factors := m.factors(s, s.record.latest)
-	return majority(min(factors[0], factors[1]))
-}
-
-// changeFactor changes the replication factor of a running cluster with two puts.
+// changeFactor changes the replication factor of a running cluster with two puts. Unlike the product,
+// it may begin the change before the cluster has enough zones.
 func (m *model) changeFactor(s *state) {
 	r := &s.record
 	if r.opened == 0 || r.changeEnded != 0 {
@@ -46,11 +40,17 @@ func (m *model) changeFactor(s *state) {
 		return
 	}
 
-	awaited := r.remaining(r.changeBegan) &^ r.changeUploads.disks
-	if awaited == 0 || !m.enforces(changeWaitsForUploads) {
+	v, done := m.latest(s), m.evidence(r.changeUploads, changeWaitsForUploads)
+	ended := v.next(call{function: callEndFactorChange, a: done.disks, flag: done.includeSample},
+		func(next *record.Record) bool {
+			return next.EndFactorChange(done.reports(next.FactorFence), next.MinFloor(done.floor()))
+		})
+	if ended != nil {
 		next := m.step(s, protocol, "the change of the replication factor ends")
-		next.record.changeEnded = next.record.putFloor(&next.record.changeUploads)
+		next.record.changeEnded = next.commit(ended)
+		next.record.changeUploads = uploads{}
 	}
+	awaited := v.awaited(v.FactorUploads(), record.Report{}) &^ r.changeUploads.disks
 	for d := range awaited.all {
 		if s.ingesters[d].phase == serving {
 			next := m.step(s, protocol, "%s uploads for the change of the replication factor", d)

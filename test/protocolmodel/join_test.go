@@ -1,9 +1,11 @@
 package protocolmodel
 
+import "github.com/duramendb/duramen/ring/record"
+
 // join is the first half of rule 3: a new disk adds itself to the record. A replacement is modeled
 // as a join and a retirement, in either order.
 func (m *model) join(s *state, d int) {
-	if s.ingesters[d].phase != unused || s.record.opened == 0 && m.enforces(joinWaitsForOpenRecord) {
+	if s.ingesters[d].phase != unused || !m.latest(s).open && m.enforces(joinWaitsForOpenRecord) {
 		return
 	}
 
@@ -12,8 +14,9 @@ func (m *model) join(s *state, d int) {
 	}
 
 	next := m.step(s, operator, "%s joins", d)
-	e := next.record.put()
-	next.record.entries[d].joined = e
+	e := next.commit(m.latest(s).next(call{function: callJoin, disk: uint8(d)}, func(next *record.Record) bool {
+		return next.Join(m.position(d), next.Factor) == nil
+	}))
 	next.ingesters[d].storeRecord(e)
 	next.ingesters[d].startFirstRun()
 	if e == 1 && m.origin == stoppedLegacyCluster {
@@ -31,27 +34,28 @@ func (m *model) activate(s *state, d int) {
 		return
 	}
 
-	joined := s.record.entries[d].joined
-	older := s.record.remaining(joined - 1)
+	joined, v := s.record.entries[d].joined, m.latest(s)
 	if !m.enforces(joinSkipsRemovedDisks) {
-		older = s.record.members(joined - 1)
+		v = m.view(s, joined-1)
 	}
-	zones := m.zonesOf(older)
-
-	required := 0
-	for _, factor := range m.factors(s, s.record.latest) {
-		required = max(required, majority(factor)-max(0, factor-zones.size()))
-	}
-	if (i.informedZones&zones).size() >= required || !m.enforces(joinInformsZones) {
+	introduced := cached(v, call{function: callCheckIntroduced, joined: joined, a: i.informedZones}, func() bool {
+		informed := func(peer record.Disk) bool { return i.informedZones.has(m.zone(indexOf(peer.StorageID))) }
+		return v.CheckIntroduced(uint64(joined), informed) == nil
+	})
+	if introduced || !m.enforces(joinInformsZones) {
 		next := m.step(s, protocol, "%s becomes active", d)
 		next.ingesters[d].active = true
 		next.ingesters[d].informedZones = 0
 		return
 	}
 
-	for peer := range older.all {
+	for _, older := range v.Disks {
+		peer := indexOf(older.StorageID)
+		if older.Joined >= uint64(joined) || s.ingesters[peer].phase != serving || i.informedZones.has(m.zone(peer)) {
+			continue
+		}
 		active := s.ingesters[peer].active || !m.enforces(joinNeedsActivePeers)
-		if active && s.ingesters[peer].phase == serving && !i.informedZones.has(m.zone(peer)) {
+		if (record.Report{Stored: uint64(joined), Active: active}).Reveals(uint64(joined)) {
 			next := m.step(s, s.causeOfCallTo(peer), "%s stores the join of %s", peer, d)
 			next.ingesters[peer].storeRecord(joined)
 			next.ingesters[d].informedZones.add(m.zone(peer))

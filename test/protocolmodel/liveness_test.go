@@ -46,7 +46,7 @@ func checkLiveness(c config, disabled safeguard) result {
 func (m *model) pendingWork(s *state) string {
 	if m.isSingleNode(s) {
 		for d := range len(m.zones) {
-			if m.acceptsWrites(s, d) && (m.bucketDown || s.record.entries[d].joined != 0) {
+			if s.ingesters[d].phase == serving && (m.bucketDown || s.record.entries[d].joined != 0) {
 				return ""
 			}
 		}

@@ -1,5 +1,7 @@
 package protocolmodel
 
+import "github.com/duramendb/duramen/ring/record"
+
 // migrate moves a stopped cluster of version 0.1.0 into the record.
 func (m *model) migrate(s *state) {
 	r := &s.record
@@ -29,9 +31,12 @@ func (m *model) migrate(s *state) {
 		next.record.changeEnded = next.record.opened
 		next.recordLostRange()
 	}
-	if r.latest != 0 && r.remaining(r.latest)&unregistered == 0 {
+	if r.latest == 0 {
+		return
+	}
+	if opened := m.latest(s).next(call{function: callEndMigration}, (*record.Record).EndMigration); opened != nil {
 		next := m.step(s, protocol, "the migrated record is opened")
-		next.record.opened = next.record.putFence()
+		next.record.opened = next.commit(opened)
 		next.record.changeBegan = next.record.opened
 		next.record.registered = 0
 	}
@@ -39,19 +44,22 @@ func (m *model) migrate(s *state) {
 
 // register adds disk d and all ingesters of its saved ring to the record.
 func (m *model) register(s *state, d int) {
+	registered := m.latest(s).next(call{function: callRegister, disk: uint8(d)}, func(next *record.Record) bool {
+		var others []record.Disk
+		for peer := range len(m.disks) {
+			// In a ring of 3 or more disks, the first disk has missed the join of the last disk.
+			missed := d == 0 && peer == len(m.disks)-1 && peer >= 2
+			if peer != d && !missed && m.enforces(migrationListsOldRing) {
+				others = append(others, m.position(peer))
+			}
+		}
+		next.Register(m.position(d), others, m.factor)
+		return true
+	})
+
 	next := m.step(s, protocol, "%s registers its old ring", d)
-	e := next.record.put()
 	next.record.registered.add(d)
-	next.ingesters[d].storeRecord(e)
+	next.ingesters[d].storeRecord(next.commit(registered))
 	next.ingesters[d].startFirstRun()
 	next.ingesters[d].active = true
-
-	for peer := range len(m.disks) {
-		// In a ring of 3 or more disks, the first disk has missed the join of the last disk.
-		missed := d == 0 && peer == len(m.disks)-1 && peer >= 2
-		listed := peer == d || !missed && m.enforces(migrationListsOldRing)
-		if listed && next.record.entries[peer].joined == 0 {
-			next.record.entries[peer].joined = e
-		}
-	}
 }

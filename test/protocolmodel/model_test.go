@@ -61,10 +61,12 @@ type model struct {
 	zones       string        // zone letter of each disk, including the spares
 	sameZone    [maxDisks]set // disks in the zone of each disk
 	transitions []transition
+	cache       viewCache
 }
 
 func newModel(c config, disabled safeguard) *model {
 	m := &model{config: c, disabled: disabled, zones: c.disks + c.spares}
+	m.cache = viewCache{byVersion: map[version]*view{}, byHistory: map[history]*[maxEpochs]*view{}}
 	for d := range len(m.zones) {
 		for other := range len(m.zones) {
 			if m.zone(d) == m.zone(other) {
@@ -154,13 +156,6 @@ func (m *model) step(s *state, c cause, text string, subjects ...int) *state {
 func (m *model) enforces(g safeguard) bool { return m.disabled != g }
 
 func (m *model) zone(d int) int { return int(m.zones[d] - 'a') }
-
-func (m *model) zonesOf(disks set) (zones set) {
-	for d := range disks.all {
-		zones.add(m.zone(d))
-	}
-	return zones
-}
 
 func (m *model) name(d int) string {
 	if d == bucket {

@@ -1,24 +1,48 @@
 package protocolmodel
 
-import "fmt"
+import (
+	"fmt"
+	"time"
 
-// readQuorum returns the number of zones that give a complete result with record e. These zones
-// must overlap every write quorum. They must also be a majority of the replication factor, because
-// rule 3 relies on that.
-func (m *model) readQuorum(s *state, e epoch) int {
-	zones := m.zonesOf(s.record.members(e)).size()
-	if !m.enforces(readCountsExtraZones) {
-		zones = 0
+	"github.com/duramendb/duramen/ring"
+)
+
+// setQuorums takes the zones and the quorums of v from package ring. All ingesters run, which is the worst case.
+func (m *model) setQuorums(v *view) {
+	rec := v.Next()
+	var entries []ring.Entry
+	for i := range rec.Disks {
+		d := &rec.Disks[i]
+		d.Unproven = false // The history has only the latest start of a disk. See observeResponses instead.
+		if !m.enforces(readSkipsRetiredZone) {
+			d.Retired = 0
+		}
+		entries = append(entries, ring.MemberEntry(ring.Member{
+			ID: d.Instance, StorageID: d.StorageID, Roles: []ring.Role{ring.RoleIngester}, State: ring.Active,
+			Reachable: true,
+		}))
 	}
 
-	quorum := 0
-	for _, factor := range m.factors(s, e) {
-		quorum = max(quorum, max(zones, factor)-majority(factor)+1)
-		if m.enforces(readNeedsMajority) {
-			quorum = max(quorum, majority(factor))
+	r := ring.New(ring.Config{}, rec, entries, time.Time{})
+	for _, zone := range r.ReadZones() {
+		var disks set
+		for _, member := range zone.Members {
+			disks.add(indexOf(member.StorageID))
+		}
+		if zone.Gap == "" {
+			v.readZones = append(v.readZones, disks)
 		}
 	}
-	return quorum
+
+	v.replicas, v.writeQuorum = r.RF(), r.Quorum()
+	switch m.disabled {
+	case readNeedsMajority:
+		v.readQuorum, _ = r.ReadQuorum()
+	case readCountsExtraZones:
+		_, v.readQuorum = rec.ReadQuorum(0)
+	default:
+		_, v.readQuorum = r.ReadQuorum()
+	}
 }
 
 // observeResponses records the responses without the sample that a querier can get in state s.
@@ -34,30 +58,27 @@ func (m *model) observeResponses(s *state) {
 	}
 }
 
-// zonesWithoutSample is rule 1. It returns the zones that can count for a query with record e
-// without returning the sample.
-func (m *model) zonesWithoutSample(s *state, e epoch) set {
-	members := s.record.members(e)
+// quorumLacksSample is rule 1. It reports whether enough zones can count for a query with record e without
+// returning the sample.
+func (m *model) quorumLacksSample(s *state, e epoch) bool {
 	highestAccepted := e
 	if !m.enforces(readChecksEpoch) {
 		highestAccepted = s.record.latest
 	}
-
 	var missed set
-	for d := range members.all {
+	for d := range maxDisks {
 		if s.sample.missedAt[d].by(highestAccepted) {
 			missed.add(d)
 		}
 	}
 
-	zones := m.zonesOf(missed)
-	if m.enforces(readNeedsWholeZone) {
-		zones &^= m.zonesOf(members &^ missed)
+	v, zones := m.view(s, e), 0
+	for _, disks := range v.readZones {
+		if missed.hasAll(disks) || missed&disks != 0 && !m.enforces(readNeedsWholeZone) {
+			zones++
+		}
 	}
-	if m.enforces(readSkipsRetiredZone) {
-		zones &= m.zonesOf(members &^ s.record.retired(e))
-	}
-	return zones
+	return zones >= v.readQuorum
 }
 
 // partialRead describes a query that lacks the sample and has no warning. It returns "" if no such
@@ -79,7 +100,7 @@ func (m *model) partialReadEpoch(s *state) epoch {
 		if r.floor.by(e) || r.lostRange.by(e) {
 			break // The query reads the sample from the bucket, or has a warning.
 		}
-		if m.zonesWithoutSample(s, e).size() >= m.readQuorum(s, e) {
+		if m.quorumLacksSample(s, e) {
 			return e
 		}
 	}

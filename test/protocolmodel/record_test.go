@@ -7,8 +7,16 @@ type epoch uint8
 // by reports whether the event is part of the record with the given epoch.
 func (e epoch) by(version epoch) bool { return e != 0 && e <= version }
 
-// record represents all versions of the membership record, because it dates each change.
-type record struct {
+// in returns e if the event is part of the record with the given epoch, and 0 otherwise.
+func (e epoch) in(version epoch) epoch {
+	if e.by(version) {
+		return e
+	}
+	return 0
+}
+
+// history represents all versions of the membership record, because it dates each change.
+type history struct {
 	latest  epoch
 	entries [maxDisks]entry
 	fence   [maxEpochs]bool
@@ -44,29 +52,19 @@ type uploads struct {
 	includeSample bool
 }
 
-// put creates the next version of the record. A conditional put is atomic, so it is one step.
-func (r *record) put() epoch {
+// put creates the next version of the record.
+func (r *history) put() epoch {
 	r.latest++
 	return r.latest
 }
 
-func (r *record) putFence() epoch {
+func (r *history) putFence() epoch {
 	r.fence[r.put()] = true
 	return r.latest
 }
 
-// putFloor consumes the evidence, and creates a version whose floor is above the uploaded samples.
-func (r *record) putFloor(evidence *uploads) epoch {
-	r.put()
-	if evidence.includeSample && r.floor == 0 {
-		r.floor = r.latest
-	}
-	*evidence = uploads{}
-	return r.latest
-}
-
 // lastFence returns the latest fence in version e, or 0.
-func (r *record) lastFence(e epoch) epoch {
+func (r *history) lastFence(e epoch) epoch {
 	for e > 0 && !r.fence[e] {
 		e--
 	}
@@ -74,7 +72,7 @@ func (r *record) lastFence(e epoch) epoch {
 }
 
 // members returns the disks in version e, including retired and abandoned disks.
-func (r *record) members(e epoch) (disks set) {
+func (r *history) members(e epoch) (disks set) {
 	for d := range maxDisks {
 		if r.entries[d].joined.by(e) && !r.entries[d].released.by(e) {
 			disks.add(d)
@@ -83,27 +81,13 @@ func (r *record) members(e epoch) (disks set) {
 	return disks
 }
 
-func (r *record) retired(e epoch) (disks set) {
+func (r *history) retired(e epoch) (disks set) {
 	for d := range maxDisks {
 		if r.entries[d].retired.by(e) {
 			disks.add(d)
 		}
 	}
 	return disks
-}
-
-func (r *record) abandoned(e epoch) (disks set) {
-	for d := range maxDisks {
-		if r.entries[d].abandoned.by(e) {
-			disks.add(d)
-		}
-	}
-	return disks
-}
-
-// remaining returns the members of version e that have been neither released nor abandoned since.
-func (r *record) remaining(e epoch) set {
-	return r.members(e) & r.members(r.latest) &^ r.abandoned(r.latest)
 }
 
 // upload makes disk d store a fence and upload its samples.

@@ -1,18 +1,25 @@
 package protocolmodel
 
+import "github.com/duramendb/duramen/ring/record"
+
 // retire is the first put of rule 4.
 func (m *model) retire(s *state, d int) {
 	if e := &s.record.entries[d]; e.joined == 0 || e.retired != 0 || m.isSingleNode(s) {
 		return
 	}
 
-	switch {
-	case s.ingesters[d].phase == destroyed:
-		next := m.step(s, protocol, "%s is retired", d)
-		next.record.entries[d].retired = next.record.putFence()
-	case s.retirements < m.retirements:
-		next := m.step(s, operator, "%s is retired", d)
-		next.record.entries[d].retired = next.record.putFence()
+	c := protocol
+	if s.ingesters[d].phase != destroyed {
+		if c = operator; s.retirements == m.retirements {
+			return
+		}
+	}
+	next := m.step(s, c, "%s is retired", d)
+	next.commit(m.latest(s).next(call{function: callRetire, disk: uint8(d)}, func(next *record.Record) bool {
+		next.Retire(next.Find(storageID(d)))
+		return true
+	}))
+	if c == operator {
 		next.retirements++
 	}
 }
@@ -23,22 +30,15 @@ func (m *model) release(s *state, d int) {
 	if e.retired == 0 || e.released != 0 || s.record.opened == 0 {
 		return
 	}
-	peers := s.record.remaining(e.retired) &^ m.sameZone[d]
-	uploaded := e.retirementUploads.disks
-
-	replacedByPeers := uploaded.hasAll(peers) && (e.abandoned != 0 || m.peersHaveReplicas(s, d))
-	if uploaded.has(d) || replacedByPeers || !m.enforces(releaseWaitsForUploads) {
-		next := m.step(s, protocol, "%s is released", d)
-		released := &next.record.entries[d]
-		*released = entry{
-			joined: e.joined, retired: e.retired, abandoned: e.abandoned,
-			startFence: e.startFence, settled: e.settled,
-		}
-		evidence := e.retirementUploads
-		released.released = next.record.putFloor(&evidence)
+	if released := m.tryRelease(s, d); released != nil {
+		m.step(s, protocol, "%s is released", d).commit(released)
 		return
 	}
 
+	v := m.latest(s)
+	required := record.ReleaseUploads(*v.Find(storageID(d)))
+	peers, uploaded := v.awaited(required, record.Report{}), e.retirementUploads.disks
+	needProof := v.awaited(required, record.Report{}.AfterUpload(uint64(e.retired), true, 0, 0))
 	if s.ingesters[d].servesProven() && e.storedRetirement.hasAll(peers) {
 		next := m.step(s, protocol, "%s uploads for its own retirement", d)
 		next.upload(d, e.retired, &next.record.entries[d].retirementUploads)
@@ -54,7 +54,7 @@ func (m *model) release(s *state, d int) {
 			next.ingesters[peer].storeRecord(e.retired)
 			next.record.entries[d].storedRetirement.add(peer)
 		}
-		if !s.ingesters[peer].unproven || e.abandoned != 0 || !m.enforces(releaseNeedsProvenPeers) {
+		if !s.ingesters[peer].unproven || !needProof.has(peer) || !m.enforces(releaseNeedsProvenPeers) {
 			next := m.step(s, protocol, "%s uploads for the retirement of %s", peer, d)
 			next.upload(peer, e.retired, &next.record.entries[d].retirementUploads)
 			next.record.entries[d].storedRetirement.add(peer)
@@ -62,15 +62,28 @@ func (m *model) release(s *state, d int) {
 	}
 }
 
-// peersHaveReplicas reports whether the record implies that each acknowledged sample of disk d has
-// a replica in another zone.
-func (m *model) peersHaveReplicas(s *state, d int) bool {
-	if m.guaranteedReplicas(s) == 1 && m.enforces(releaseNeedsSecondReplica) {
-		return false
-	}
-	r := &s.record
-	abandonedPeers := r.members(r.latest) & r.abandoned(r.latest) &^ m.sameZone[d]
-	return abandonedPeers == 0 || !m.enforces(releaseWaitsForAbandonedPeers)
+// tryRelease returns the next record if the evidence releases disk d, or nil.
+func (m *model) tryRelease(s *state, d int) *record.Record {
+	e := &s.record.entries[d]
+	done := m.evidence(e.retirementUploads, releaseWaitsForUploads)
+	c := call{function: callRelease, disk: uint8(d), a: done.disks, b: e.storedRetirement, flag: done.includeSample}
+	return m.latest(s).next(c, func(next *record.Record) bool {
+		retired := *next.Find(storageID(d))
+		reports := done.reports(retired.Retired)
+		for peer := range (e.storedRetirement &^ done.disks).all {
+			reports[storageID(peer)] = record.Report{Stored: retired.Retired}
+		}
+
+		if !m.enforces(releaseNeedsSecondReplica) {
+			next.Factor = 3
+		}
+		for i, peer := range next.Disks {
+			if peer.Abandoned != 0 && !m.enforces(releaseWaitsForAbandonedPeers) {
+				next.Disks[i].Zone = retired.Zone // The disk is no longer a peer.
+			}
+		}
+		return next.Release(retired, reports, next.MinFloor(done.floor()))
+	})
 }
 
 // causeOfCallTo classifies a successful call. A released ingester may keep running and respond, but

@@ -18,5 +18,3 @@ func (s set) all(yield func(int) bool) {
 		}
 	}
 }
-
-func majority(n int) int { return n/2 + 1 }

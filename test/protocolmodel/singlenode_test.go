@@ -1,5 +1,7 @@
 package protocolmodel
 
+import "github.com/duramendb/duramen/ring/record"
+
 // firstClusterRun is a run ID that no other step uses.
 const firstClusterRun = 255
 
@@ -27,12 +29,10 @@ func (m *model) runSingleNode(s *state, d int) {
 		// The remaining steps write the record.
 	case s.record.entries[d].joined == 0:
 		next := m.step(s, protocol, "%s records itself as the only disk", d)
-		e := next.record.put()
-		for old := range s.record.members(s.record.latest).all {
-			next.record.entries[old].retired = e
-			next.record.entries[old].released = e
-		}
-		next.record.entries[d].joined = e
+		e := next.commit(m.latest(s).next(call{function: callReserve, disk: uint8(d)}, func(next *record.Record) bool {
+			next.Reserve(storageID(d), storageID(d))
+			return true
+		}))
 		next.ingesters[d].storeRecord(e)
 	default:
 		// This is the first run in a cluster. A change of the replication factor may begin at once.

@@ -1,5 +1,29 @@
 package protocolmodel
 
+import (
+	"errors"
+
+	"github.com/duramendb/duramen/ring/diskstate"
+)
+
+// stoppedRun stands for the ID of the previous run in calls of the product.
+const stoppedRun = "stopped"
+
+var errNoMarker = errors.New("the marker is missing")
+
+// restart returns the state with which the product begins a run after a stop.
+func restart(stoppedCleanly bool) diskstate.State {
+	disk := diskstate.State{Run: stoppedRun, Phase: diskstate.Running, Witnessed: map[string]string{"peer": "run"}}
+	if stoppedCleanly {
+		disk.Phase = diskstate.Stopped
+	}
+	disk.Restart(errNoMarker, "nonce")
+	disk.BeginRun("new", "nonce")
+	return disk
+}
+
+var restarted = map[bool]diskstate.State{false: restart(false), true: restart(true)}
+
 func (i *ingester) startFirstRun() {
 	i.phase = serving
 	i.run = 1
@@ -14,10 +38,11 @@ func (m *model) start(s *state, d int) {
 	switch i := &s.ingesters[d]; {
 	case i.phase == stopped:
 		next := &m.step(s, protocol, "%s starts", d).ingesters[d]
-		if !i.stoppedCleanly && m.enforces(startChecksMarker) {
+		disk := restarted[i.stoppedCleanly || !m.enforces(startChecksMarker)]
+		if disk.Unproven != "" {
 			next.becomeUnproven()
 		}
-		if m.enforces(startForgetsWitnessedRuns) {
+		if len(disk.Witnessed) == 0 && m.enforces(startForgetsWitnessedRuns) {
 			next.witnessedRuns = runTable{} // The table may come from a backup.
 		}
 		next.phase = starting
@@ -59,26 +84,26 @@ func (m *model) callWitnesses(s *state, d int) {
 // finishStart lets an ingester serve once a majority of its witnesses has stored the run ID.
 func (m *model) finishStart(s *state, d int) {
 	i := &s.ingesters[d]
-	witnesses := m.witnesses(s, d, i.epoch)
-	quorum := majority(witnesses.size())
+	v, responded := m.view(s, i.epoch), i.responded
+	if !m.enforces(startCountsRetiredWitnesses) {
+		responded &^= s.record.retired(i.epoch)
+	}
+	c := m.count(v, d, responded, i.confirmed)
 	if !m.enforces(startNeedsWitnessMajority) {
-		quorum = 1
+		c.Total = 1
 	}
-
-	// Only the bucket can show that a retired witness has not been released and replaced.
-	counted := witnesses
-	if !i.responded.has(bucket) || !m.enforces(startCountsRetiredWitnesses) {
-		counted &^= s.record.retired(i.epoch)
-	}
-	if (i.responded & counted).size() < quorum {
+	const timedOut = true // The timeout can end at any time.
+	if t := (diskstate.Testimony{StoppedRun: stoppedRun}); !t.Suffices(c, timedOut) {
 		return
 	}
 
+	var disk diskstate.State
+	disk.Serve("new", c, "nonce")
 	var next *state
 	switch {
-	case (i.confirmed & counted).size() >= quorum:
+	case disk.Unproven == "":
 		next = m.step(s, protocol, "%s serves", d)
-	case i.responded.hasAll(witnesses &^ s.destroyedDisks()):
+	case i.responded.hasAll(v.witnesses[d] &^ s.destroyedDisks()):
 		next = m.step(s, protocol, "%s serves without a confirmation", d)
 		next.ingesters[d].becomeUnproven()
 	default:

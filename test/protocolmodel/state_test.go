@@ -8,7 +8,7 @@ const (
 // state is one state of the whole cluster. It has no pointers, so an assignment copies it. Steps
 // reset the fields that can no longer have an effect, so that equivalent states are equal.
 type state struct {
-	record     record
+	record     history
 	bucketRuns runTable
 	ingesters  [maxDisks]ingester
 	sample     sample

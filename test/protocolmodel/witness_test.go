@@ -1,5 +1,7 @@
 package protocolmodel
 
+import "github.com/duramendb/duramen/ring/diskstate"
+
 // testimony is the response of a witness about one disk.
 type testimony struct {
 	epoch epoch
@@ -29,33 +31,32 @@ func (m *model) storeRun(s *state, d, witness int) {
 // runIsWitnessed reports whether a majority of the latest record's witnesses has the run ID of disk d.
 // It is always true for the last run of a disk, because dropUnusedRuns resets all copies of that ID.
 func (m *model) runIsWitnessed(s *state, d int) bool {
-	witnesses, count := m.witnesses(s, d, s.record.latest), 0
-	for w := range witnesses.all {
+	var stored set
+	for w := range m.witnesses(s, d, s.record.latest).all {
 		if s.testimony(d, w).run == s.ingesters[d].run {
-			count++
+			stored.add(w)
 		}
 	}
-	return count >= majority(witnesses.size())
+	return m.count(m.latest(s), d, stored, 0).Witnessed()
 }
 
-// witnesses returns the bucket, and the oldest disk of each other zone of record e that is not
-// abandoned.
-func (m *model) witnesses(s *state, d int, e epoch) (witnesses set) {
-	r := &s.record
-	candidates := r.members(e) &^ r.abandoned(e) &^ m.sameZone[d]
-	for candidates != 0 {
-		oldest := -1
-		for c := range candidates.all {
-			if oldest < 0 || r.entries[c].joined < r.entries[oldest].joined {
-				oldest = c
+// count evaluates the responses of the witnesses of disk d.
+func (m *model) count(v *view, d int, responded, confirmed set) diskstate.Tally {
+	return cached(v, call{function: callCount, disk: uint8(d), a: responded, b: confirmed}, func() diskstate.Tally {
+		t := diskstate.NewTestimony("new")
+		t.StoppedRun = stoppedRun
+		for w := range responded.all {
+			found := "other"
+			if confirmed.has(w) {
+				found = stoppedRun
 			}
+			t.Add(storageID(w), found, true)
 		}
-		witnesses.add(oldest)
-		candidates &^= m.sameZone[oldest]
-	}
-	witnesses.add(bucket)
-	return witnesses
+		return t.Count(v.Record, m.position(d).Zone)
+	})
 }
+
+func (m *model) witnesses(s *state, d int, e epoch) set { return m.view(s, e).witnesses[d] }
 
 func (m *model) reachableWitnesses(s *state, d int) (reachable set) {
 	for w := range m.witnesses(s, d, s.ingesters[d].epoch).all {
