@@ -29,13 +29,7 @@ func (n *Node) Activate(ctx context.Context) error {
 		return fmt.Errorf("interrupted while waiting to join the cluster: %w", context.Cause(ctx))
 	}
 
-	for {
-		n.mtx.Lock()
-		reason := n.activationBlocker()
-		n.mtx.Unlock()
-		if reason == "" {
-			break
-		}
+	for reason := n.delayReason(); reason != ""; reason = n.delayReason() {
 		if err := service.Wait(ctx, n.cfg.GossipInterval); err != nil {
 			return fmt.Errorf("stopped waiting to become ACTIVE in the ring (delayed because: %s): %w", reason, err)
 		}
@@ -48,27 +42,34 @@ func (n *Node) Activate(ctx context.Context) error {
 
 // NotActive returns the reason why this process is not yet a ready member of the ring, for example
 // that it has not joined the cluster. It returns "" if the process is ready.
-func (n *Node) NotActive() string {
-	n.mtx.Lock()
-	defer n.mtx.Unlock()
+func (t *memberTable) NotActive() string {
+	t.mtx.Lock()
+	defer t.mtx.Unlock()
 	switch {
-	case n.member.State == ring.Joining:
-		return cmp.Or(n.activationBlocker(), n.problems[ProblemInactive].text,
+	case t.member.State == ring.Joining:
+		return cmp.Or(t.activationBlocker(), t.problems.problemText(ProblemInactive),
 			"the member has not joined the cluster yet")
-	case n.Cluster() == "": // The member may have found a cluster that it cannot confirm as its own.
-		return cmp.Or(n.notAnnounced, n.problems[problemCluster].text)
+	case t.cluster.Cluster() == "": // The member may have found a cluster that it cannot confirm as its own.
+		return cmp.Or(t.notAnnounced, t.problems.problemText(problemCluster))
 	default:
-		return n.notAnnounced
+		return t.notAnnounced
 	}
 }
 
+// delayReason is like activationBlocker, but takes the lock.
+func (t *memberTable) delayReason() string {
+	t.mtx.Lock()
+	defer t.mtx.Unlock()
+	return t.activationBlocker()
+}
+
 // activationBlocker returns the reason why the member must not be ACTIVE, or "" if there is none.
-// The caller must hold n.mtx.
-func (n *Node) activationBlocker() string {
-	if n.conflicting != nil {
-		return cmp.Or(n.notAnnounced, "checking a conflicting ring entry with the same instance ID")
+// The caller must hold t.mtx.
+func (t *memberTable) activationBlocker() string {
+	if t.conflicting != nil {
+		return cmp.Or(t.notAnnounced, "checking a conflicting ring entry with the same instance ID")
 	}
-	return n.notAnnounced
+	return t.notAnnounced
 }
 
 // CheckWritable returns an error with the reason if this ingester is not ready for writes.

@@ -5,12 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/memberlist"
 
 	"github.com/duramendb/duramen/internal/version"
-	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/record"
 )
 
@@ -28,11 +28,22 @@ const (
 	foreignClusterPrefix = "remote member belongs to cluster "
 )
 
+// clusterIdentity holds the cluster ID, and rejects the members and messages of other clusters. Only memberTable
+// changes the ID. It is safe for concurrent use.
+type clusterIdentity struct {
+	*process
+
+	clusterID      atomic.Pointer[string] // never nil; points to "" while the ID is unknown
+	clusterChanged chan struct{}          // wakes the joiner
+}
+
 // Cluster returns the cluster ID, or "" if this member does not know it yet.
-func (n *Node) Cluster() string { return *n.clusterID.Load() }
+func (c *clusterIdentity) Cluster() string { return *c.clusterID.Load() }
 
 // ClusterTag returns the cluster ID with the protocol version.
-func (n *Node) ClusterTag() string { return version.ClusterTag(n.instance.Protocol, n.Cluster()) }
+func (c *clusterIdentity) ClusterTag() string {
+	return version.ClusterTag(c.instance.Protocol, c.Cluster())
+}
 
 // NotifyAlive implements memberlist.AliveDelegate. It rejects nodes of other clusters and protocol versions.
 func (d *delegate) NotifyAlive(peer *memberlist.Node) error {
@@ -56,20 +67,15 @@ func (d *delegate) NotifyMerge(peers []*memberlist.Node) error {
 	if err := d.n.checkProtocol(remote); err != nil {
 		return err
 	}
-	other := remote.cluster
-	if _, valid := record.FirstBucket(other); valid && d.n.Cluster() == "" {
-		d.n.mtx.Lock()
-		d.n.callers[other]++
-		d.n.mtx.Unlock()
-	}
-	return d.n.checkSameCluster(other)
+	d.n.countCaller(remote.cluster)
+	return d.n.checkSameCluster(remote.cluster)
 }
 
 // checkSameCluster keeps separate clusters from gossiping with each other. It returns an error
 // unless the given cluster ID, received from a remote member, equals the local one. It never adopts
 // the remote ID, even if the local ID is unset (see chooseCluster).
-func (n *Node) checkSameCluster(other string) error {
-	own := n.Cluster()
+func (c *clusterIdentity) checkSameCluster(other string) error {
+	own := c.Cluster()
 	if other == own {
 		return nil
 	}
@@ -77,7 +83,7 @@ func (n *Node) checkSameCluster(other string) error {
 		return errors.New("cannot gossip with the remote member because it has not joined or formed a cluster yet")
 	}
 	if own != "" {
-		n.metrics.dropped.WithLabelValues(reasonCluster).Inc()
+		c.metrics.dropped.WithLabelValues(reasonCluster).Inc()
 	}
 	return errors.New(foreignClusterPrefix + other)
 }
@@ -106,27 +112,25 @@ func (r *joinResult) otherCluster(own string) (id string, confirmed bool) {
 
 // chooseCluster compares the cluster ID with the responses of the join list. A member without an ingester
 // adopts their ID. It returns true if the ID has changed.
-func (n *Node) chooseCluster(result *joinResult) bool {
-	own := n.Cluster()
+func (j *joiner) chooseCluster(result *joinResult) bool {
+	own := j.cluster.Cluster()
 	id, confirmed := result.otherCluster(own)
 	if own == "" && result.byCluster[""] == result.total {
-		id, confirmed = n.clusterOfCallers(), true
+		id, confirmed = j.clusterOfCallers(), true
 	}
 	// The ingesters have founded a new cluster if the bucket was restored without its record.
 	ownBucket, _ := record.FirstBucket(own)
 	otherBucket, _ := record.FirstBucket(id)
-	adopts := !n.isIngester && (own == "" || ownBucket == otherBucket)
+	adopts := !j.isIngester && (own == "" || ownBucket == otherBucket)
 
-	alone := n.size() < 2
-	n.mtx.Lock()
-	defer n.mtx.Unlock()
+	alone := j.network.size() < 2
 	problem := ""
 	switch {
 	case result.otherProtocol != "":
 		problem = result.protocolProblem().Error()
-	case n.Cluster() != own || id == "":
+	case j.cluster.Cluster() != own || id == "":
 	case adopts && confirmed:
-		n.setCluster(id)
+		j.members.switchCluster(own, id)
 	case adopts && own == "":
 		problem = fmt.Sprintf("only %d of %d addresses in -memberlist.join lead to cluster %s; at least half must do "+
 			"so before this member joins it", result.byCluster[id], result.total, id)
@@ -134,13 +138,22 @@ func (n *Node) chooseCluster(result *joinResult) bool {
 		problem = fmt.Sprintf("the data directory belongs to cluster %s, but -memberlist.join leads to cluster %s; "+
 			"correct the join list, or use an empty data directory to move this member", own, id)
 	}
-	n.setProblem(problemCluster, problem, 0)
-	return n.Cluster() != own
+	j.problems.setProblem(problemCluster, problem, 0)
+	return j.cluster.Cluster() != own
 }
 
 // minCalls applies to a new member that infers its cluster ID from incoming gossip connections. At
 // least this many connections must carry the same ID before the member uses that ID.
 const minCalls = 3
+
+// countCaller records the cluster ID of an incoming connection for clusterOfCallers.
+func (j *joiner) countCaller(id string) {
+	if _, valid := record.FirstBucket(id); valid && j.cluster.Cluster() == "" {
+		j.callersMtx.Lock()
+		defer j.callersMtx.Unlock()
+		j.callers[id]++
+	}
+}
 
 // clusterOfCallers infers the cluster ID, which keeps separate clusters from merging, from incoming
 // gossip connections. It returns the ID that a majority of them sent, or "" if there is no majority
@@ -148,75 +161,29 @@ const minCalls = 3
 //
 // A joining node normally gets the ID from an ingester. It uses this fallback if none of its join
 // addresses leads to a member with a cluster ID.
-func (n *Node) clusterOfCallers() (id string) {
-	n.mtx.Lock()
-	defer n.mtx.Unlock()
+func (j *joiner) clusterOfCallers() (id string) {
+	j.callersMtx.Lock()
+	defer j.callersMtx.Unlock()
 	all := 0
-	for other, calls := range n.callers {
-		if all += calls; calls > n.callers[id] {
+	for other, calls := range j.callers {
+		if all += calls; calls > j.callers[id] {
 			id = other
 		}
 	}
-	if calls := n.callers[id]; calls < minCalls || 2*calls <= all {
+	if calls := j.callers[id]; calls < minCalls || 2*calls <= all {
 		return ""
 	}
 	return id
 }
 
-// setCluster makes this member part of the cluster with the given ID. If it belonged to a different
-// cluster before, it discards the members that it knew. The caller must hold n.mtx.
-func (n *Node) setCluster(id string) {
-	if n.tableCluster != "" && n.tableCluster != id {
-		n.table, n.peers = ring.NewTable(), map[string]string{}
-	}
-	n.tableCluster, n.record = id, nil
-	n.clusterID.Store(&id)
-	n.log.Info("cluster ID adopted", "cluster", id)
-	n.unsaved = true
-	n.announce()
-	n.publish()
-	signal(n.clusterChanged)
-}
-
-// announceCluster broadcasts the current cluster ID as memberlist node metadata.
-func (n *Node) announceCluster() {
-	if err := n.list.Load().UpdateNode(updateTimeout); err != nil {
-		n.log.Debug("broadcasting the cluster ID to other members failed", "err", err)
-	}
-}
-
 // ListedCluster returns the ID of another cluster to which the join list leads, or "". It returns the
 // same errors as CheckProtocols.
-func (n *Node) ListedCluster() (string, error) {
-	if err := n.CheckProtocols(); err != nil {
+func (j *joiner) ListedCluster() (string, error) {
+	if err := j.CheckProtocols(); err != nil {
 		return "", err
 	}
-	if id, confirmed := n.lastJoin.Load().otherCluster(n.Cluster()); confirmed {
+	if id, confirmed := j.lastJoin.Load().otherCluster(j.cluster.Cluster()); confirmed {
 		return id, nil
 	}
 	return "", nil
-}
-
-// SetRecord adopts a membership record that comes from the bucket or the local disk, together with its
-// cluster ID. It ignores an outdated record. The caller must not modify rec afterwards.
-func (n *Node) SetRecord(rec *record.Record) {
-	n.mtx.Lock()
-	defer n.mtx.Unlock()
-	if rec.Cluster != n.Cluster() {
-		n.setCluster(rec.Cluster)
-	}
-	n.mergeRecord(rec)
-}
-
-// mergeRecord adopts rec, which may be nil, if it is a newer record of this cluster. The caller must hold n.mtx.
-func (n *Node) mergeRecord(rec *record.Record) {
-	if rec == nil || rec.Cluster != n.Cluster() || n.record != nil && rec.Epoch <= n.record.Epoch {
-		return
-	}
-	if rec.Validate() != nil {
-		n.metrics.dropped.WithLabelValues(reasonMalformed).Inc()
-		return
-	}
-	n.record, n.unsaved = rec, true
-	n.publish()
 }

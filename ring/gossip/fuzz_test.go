@@ -14,7 +14,7 @@ import (
 // FuzzGossip feeds arbitrary gossip messages to a node.
 func FuzzGossip(f *testing.F) {
 	rec := firstRecord("bucket")
-	sender := &Node{}
+	sender := &clusterIdentity{process: &process{}}
 	sender.clusterID.Store(&rec.Cluster)
 	withRecord := sender.encode(message{Record: rec})
 	f.Add(withRecord)

@@ -45,11 +45,11 @@ type tableFile struct {
 // readFile decodes a JSON file in the member's ring directory. It returns the zero value if the
 // file is missing. A corrupt file is renamed and treated as missing, because the other members can
 // supply its content.
-func readFile[T any](n *Node, name string) (v T, err error) {
-	path := filepath.Join(n.dir, name)
+func readFile[T any](t *memberTable, name string) (v T, err error) {
+	path := filepath.Join(t.dir, name)
 	err = fsutil.ReadJSON(path, &v)
 	if errors.Is(err, fsutil.ErrCorrupt) {
-		n.log.Error("corrupt ring state file quarantined, recovering the state from other members", "err", err)
+		t.log.Error("corrupt ring state file quarantined, recovering the state from other members", "err", err)
 		v, err = *new(T), os.Rename(path, path+".damaged")
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -59,85 +59,119 @@ func readFile[T any](n *Node, name string) (v T, err error) {
 }
 
 // load reads this ring member's saved state from disk and increases its epoch (restart counter).
-func (n *Node) load() error {
-	if err := os.MkdirAll(n.dir, 0o755); err != nil {
+func (t *memberTable) load() error {
+	if err := os.MkdirAll(t.dir, 0o755); err != nil {
 		return fmt.Errorf("create ring directory: %w", err)
 	}
 
-	n.mtx.Lock()
-	defer n.mtx.Unlock()
-	now := n.now()
-	id, err := readFile[identity](n, identityName)
+	t.mtx.Lock()
+	defer t.mtx.Unlock()
+	now := t.now()
+	id, err := readFile[identity](t, identityName)
 	if err != nil {
 		return err
 	}
 	// The file is missing or belongs to another data directory. Keep only its epoch.
-	if id.StorageID != n.instance.StorageID {
-		id = identity{StorageID: n.instance.StorageID, Registered: now.UnixMilli(), Epoch: id.Epoch}
+	if id.StorageID != t.instance.StorageID {
+		id = identity{StorageID: t.instance.StorageID, Registered: now.UnixMilli(), Epoch: id.Epoch}
 	}
 
-	saved, err := readFile[tableFile](n, tableName)
+	saved, err := readFile[tableFile](t, tableName)
 	if err != nil {
 		return err
 	}
-	n.id = id
-	ring.Merge(n.table, now, saved.Entries...)
-	n.table.Expire(now)
-	maps.Copy(n.peers, saved.Peers)
+	t.id = id
+	ring.Merge(t.table, now, saved.Entries...)
+	t.table.Expire(now)
+	maps.Copy(t.peers, saved.Peers)
 	if _, valid := record.FirstBucket(saved.Cluster); valid {
-		n.tableCluster = saved.Cluster
+		t.tableCluster = saved.Cluster
 	}
 	// An ingester without a stored record must take its cluster from the bucket.
-	if rec := n.instance.Record; rec != nil {
-		n.tableCluster = rec.Cluster
-		n.clusterID.Store(&rec.Cluster)
-	} else if !n.isIngester {
-		n.clusterID.Store(new(n.tableCluster))
+	if rec := t.instance.Record; rec != nil {
+		t.tableCluster = rec.Cluster
+		t.cluster.clusterID.Store(&rec.Cluster)
+	} else if !t.isIngester {
+		t.cluster.clusterID.Store(new(t.tableCluster))
 	}
-	n.mergeRecord(n.instance.Record)
-	n.mergeRecord(saved.Record)
+	t.mergeRecord(t.instance.Record)
+	t.mergeRecord(saved.Record)
 
-	n.member = ring.Member{
-		ID:         n.instance.ID,
-		Roles:      n.instance.Roles,
-		Zone:       n.instance.Zone,
+	t.member = ring.Member{
+		ID:         t.instance.ID,
+		Roles:      t.instance.Roles,
+		Zone:       t.instance.Zone,
 		Ordinal:    ring.NoOrdinal,
-		StorageID:  n.instance.StorageID,
+		StorageID:  t.instance.StorageID,
 		State:      ring.Joining,
-		RunID:      strings.TrimPrefix(n.name, n.instance.ID+runSeparator),
+		RunID:      strings.TrimPrefix(t.network.name, t.instance.ID+runSeparator),
 		Registered: id.Registered,
-		Version:    n.instance.Version,
+		Version:    t.instance.Version,
 	}
-	previous, _ := n.table.Get(n.instance.ID)
-	n.learnProgress(&previous.Member)
-	return n.takeEpoch(previous.Member.Epoch)
+	previous, _ := t.table.Get(t.instance.ID)
+	t.learnProgress(&previous.Member)
+	return t.takeEpoch(previous.Member.Epoch)
 }
 
 // takeEpoch saves and then uses a ring.Member.Epoch that exceeds both the argument and every epoch used
-// so far. The next entry therefore supersedes the member's earlier entries. The caller must hold n.mtx.
-func (n *Node) takeEpoch(above uint64) error {
-	next := n.id
+// so far. The next entry therefore supersedes the member's earlier entries. The caller must hold t.mtx.
+func (t *memberTable) takeEpoch(above uint64) error {
+	next := t.id
 	next.Epoch = max(next.Epoch, above) + 1
-	if err := fsutil.WriteJSON(filepath.Join(n.dir, identityName), next); err != nil {
+	if err := fsutil.WriteJSON(filepath.Join(t.dir, identityName), next); err != nil {
 		return fmt.Errorf("failed to save the state file of this ring member: %w", err)
 	}
-	n.id = next
-	n.member.Epoch, n.member.Counter = next.Epoch, 0
+	t.id = next
+	t.member.Epoch, t.member.Counter = next.Epoch, 0
 	return nil
 }
 
 // saveTable writes this member's copy of the ring, the cluster ID and the peer addresses to disk.
-func (n *Node) saveTable() error {
-	n.mtx.Lock()
-	n.unsaved, n.unsavedHeartbeats, n.last.save = false, false, n.now()
-	file := tableFile{Cluster: n.tableCluster, Record: n.record, Entries: n.table.Entries(), Peers: maps.Clone(n.peers)}
-	n.mtx.Unlock()
+func (t *memberTable) saveTable() error {
+	t.mtx.Lock()
+	t.unsaved, t.unsavedHeartbeats, t.last.save = false, false, t.now()
+	file := tableFile{Cluster: t.tableCluster, Record: t.record, Entries: t.table.Entries(), Peers: maps.Clone(t.peers)}
+	t.mtx.Unlock()
 
-	if err := fsutil.WriteJSON(filepath.Join(n.dir, tableName), file); err != nil {
-		n.mtx.Lock()
-		defer n.mtx.Unlock()
-		n.unsaved = true
+	if err := fsutil.WriteJSON(filepath.Join(t.dir, tableName), file); err != nil {
+		t.mtx.Lock()
+		defer t.mtx.Unlock()
+		t.unsaved = true
 		return fmt.Errorf("failed to save the list of ring members: %w", err)
 	}
 	return nil
+}
+
+// rememberPeers records the gossip addresses of the current ring members, so that they can be
+// reached even if the configured join addresses are out of date.
+func (t *memberTable) rememberPeers() {
+	members := t.network.nodes.all()
+	t.mtx.Lock()
+	defer t.mtx.Unlock()
+	for _, node := range members {
+		id, at := instanceOf(node.Name), node.Address()
+		if node.Name == t.network.name || t.peers[id] == at {
+			continue
+		}
+		t.peers[id], t.unsaved = at, true
+	}
+}
+
+// knownPeers returns the last known gossip address of each ring member, by instance ID.
+func (t *memberTable) knownPeers() map[string]string {
+	t.mtx.Lock()
+	defer t.mtx.Unlock()
+	return maps.Clone(t.peers)
+}
+
+// lastKnownRelease describes the release of the member at a gossip address from the saved ring.
+func (t *memberTable) lastKnownRelease(address string) string {
+	t.mtx.Lock()
+	defer t.mtx.Unlock()
+	for id, at := range t.peers {
+		if e, ok := t.table.Get(id); ok && at == address && e.Member.Version != "" {
+			return e.Member.Version + " (when it was last seen)"
+		}
+	}
+	return "0.3.0 or earlier"
 }

@@ -14,46 +14,38 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// memberlistConfig builds the memberlist configuration. It also fills in the advertised host in
-// this member's gRPC and HTTP addresses.
-func (n *Node) memberlistConfig() (*memberlist.Config, error) {
-	keys, err := n.cfg.Keys()
+// memberlistConfig builds the memberlist configuration.
+func (t *transport) memberlistConfig(d *delegate) (*memberlist.Config, error) {
+	keys, err := t.cfg.Keys()
 	if err != nil {
 		return nil, err
 	}
 
-	host, port, err := splitAddress(n.cfg.BindAddress)
+	host, port, err := splitAddress(t.cfg.BindAddress)
 	if err != nil {
 		return nil, err
 	}
 	host = cmp.Or(host, "0.0.0.0") // With this address, Go listens on IPv6 too.
-	ip, err := advertisedIP(n.cfg.AdvertiseAddress, host)
+	ip, err := advertisedIP(t.cfg.AdvertiseAddress, host)
 	if err == nil {
-		err = checkReachable(n.instance.Address, ip)
+		err = checkReachable(t.instance.Address, ip)
 	}
 	if err != nil {
 		return nil, err
 	}
 
-	n.mtx.Lock()
-	n.host = ip.String()
-	n.member.Address, n.member.HTTPAddress = withHost(n.instance.Address,
-		n.host), withHost(n.instance.HTTPAddress, n.host)
-	n.mtx.Unlock()
-
 	c := memberlist.DefaultLANConfig()
-	c.Name, c.Label, c.Transport = n.name, n.cfg.ClusterLabel, n.instance.Transport
+	c.Name, c.Label, c.Transport = t.name, t.cfg.ClusterLabel, t.instance.Transport
 	c.BindAddr, c.BindPort = host, port
-	c.AdvertiseAddr, c.AdvertisePort = n.host, port
-	if _, text, err := net.SplitHostPort(n.cfg.AdvertiseAddress); err == nil {
+	c.AdvertiseAddr, c.AdvertisePort = ip.String(), port
+	if _, text, err := net.SplitHostPort(t.cfg.AdvertiseAddress); err == nil {
 		c.AdvertisePort, _ = strconv.Atoi(text) // Validate has checked the port.
 	}
-	c.GossipInterval, c.UDPBufferSize = n.cfg.GossipInterval, maxPacketBytes
-	c.TCPTimeout = streamTimeout
+	c.GossipInterval, c.UDPBufferSize = t.cfg.GossipInterval, maxPacketBytes
+	c.TCPTimeout = t.streamTimeout
 	c.EnableCompression = false // Packets are filled before compression, so compressing would only cost CPU.
-	d := &delegate{n: n}
-	c.Delegate, c.Alive, c.Merge, c.Events = d, d, d, &n.nodes
-	c.Logger = log.New(&logAdapter{log: n.log, metrics: n.metrics}, "", 0)
+	c.Delegate, c.Alive, c.Merge, c.Events = d, d, d, &t.nodes
+	c.Logger = log.New(&logAdapter{log: t.log, metrics: t.metrics}, "", 0)
 	if len(keys) > 0 {
 		if c.Keyring, err = memberlist.NewKeyring(keys, keys[0]); err != nil {
 			return nil, fmt.Errorf("memberlist.encryption_keys: %w", err)

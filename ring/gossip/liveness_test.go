@@ -129,7 +129,7 @@ func TestLateHeartbeatDoesNotReviveUnreachableMember(t *testing.T) {
 	late := ring.Member{ID: "a", Interval: 30_000, Heartbeat: now.Add(-time.Minute).UnixMilli(), Seen: now.UnixMilli()}
 	small := late
 	small.ID, small.Interval = "b", 0
-	entries := (&Node{}).markReachable([]ring.Entry{{Member: late}, {Member: small}})
+	entries := (&memberTable{network: &transport{}}).markReachable([]ring.Entry{{Member: late}, {Member: small}})
 	r := ring.New(ring.Config{}, nil, nil, now)
 	require.False(t, r.Alive(entries[0].Member, now))
 	require.True(t, r.Alive(entries[1].Member, now), "clock skew must not affect liveness in a small cluster")

@@ -9,7 +9,6 @@ import (
 
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/record"
-	"github.com/duramendb/duramen/tenant"
 )
 
 const (
@@ -22,9 +21,6 @@ const (
 	// packetOverhead is an upper bound for the bytes that memberlist adds to a message for
 	// encryption and the compound header. It excludes the label.
 	packetOverhead = 64
-	// maxManifests limits the number of tenants whose latest announced manifest version is
-	// remembered.
-	maxManifests = 4096
 )
 
 // message is a gossip message. On the wire, it is JSON preceded by a hash of the cluster ID.
@@ -53,28 +49,28 @@ func (r *receivedEntry) UnmarshalJSON(data []byte) error {
 
 // messagePrefix returns the hash with which every gossip message starts. Members drop messages with a
 // different value, which keeps clusters and protocol versions separate.
-func (n *Node) messagePrefix() uint64 { return xxhash.Sum64String(n.ClusterTag()) }
+func (c *clusterIdentity) messagePrefix() uint64 { return xxhash.Sum64String(c.ClusterTag()) }
 
-func (n *Node) encode(m message) []byte {
+func (c *clusterIdentity) encode(m message) []byte {
 	data, err := json.Marshal(m)
 	if err != nil {
-		n.log.Error("encoding a gossip message failed", "err", err)
+		c.log.Error("encoding a gossip message failed", "err", err)
 		return nil
 	}
-	return append(binary.BigEndian.AppendUint64(make([]byte, 0, tagBytes+len(data)), n.messagePrefix()), data...)
+	return append(binary.BigEndian.AppendUint64(make([]byte, 0, tagBytes+len(data)), c.messagePrefix()), data...)
 }
 
 // decode parses a gossip message. If the message is malformed or from another cluster, decode
 // counts it as dropped and returns false.
-func (n *Node) decode(msg []byte) (m message, ok bool) {
+func (c *clusterIdentity) decode(msg []byte) (m message, ok bool) {
 	reason := reasonCluster
-	if len(msg) >= tagBytes && binary.BigEndian.Uint64(msg) == n.messagePrefix() {
+	if len(msg) >= tagBytes && binary.BigEndian.Uint64(msg) == c.messagePrefix() {
 		if json.Unmarshal(msg[tagBytes:], &m) == nil {
 			return m, true
 		}
 		reason = reasonMalformed
 	}
-	n.metrics.dropped.WithLabelValues(reason).Inc()
+	c.metrics.dropped.WithLabelValues(reason).Inc()
 	return m, false
 }
 
@@ -91,69 +87,70 @@ func (d *delegate) GetBroadcasts(overhead, limit int) [][]byte {
 	return d.n.queue.fill(overhead, limit)
 }
 
-// LocalState implements memberlist.Delegate. It returns the encoded ring table and membership record.
-func (d *delegate) LocalState(bool) []byte {
-	d.n.mtx.Lock()
-	entries, rec := d.n.table.Entries(), d.n.record
-	d.n.mtx.Unlock()
-	m := message{Entries: make([]receivedEntry, len(entries)), Record: rec}
-	for i, e := range entries {
-		m.Entries[i].Entry = e
-	}
-	return d.n.encode(m)
-}
+// LocalState implements memberlist.Delegate.
+func (d *delegate) LocalState(bool) []byte { return d.n.LocalState() }
 
 // MergeRemoteState implements memberlist.Delegate. It merges the ring table of another member.
 func (d *delegate) MergeRemoteState(state []byte, _ bool) { d.n.receive(state) }
 
-// receive handles a gossip message from another member. It merges the message's ring entries into
-// the local ring. If the message announces that a tenant's list of blocks has a new version,
-// receive forwards the announcement to other members and calls n.onManifest.
+// receive handles a gossip message from another member.
 func (n *Node) receive(msg []byte) {
-	m, ok := n.decode(msg)
-	if !ok {
+	if m, ok := n.decode(msg); ok {
+		n.receiveManifest(m.Tenant, m.Version)
+		n.receiveEntries(m)
+	}
+}
+
+// LocalState returns the encoded ring table and membership record, which another member can pass to
+// Node.MergeRemoteState.
+func (t *memberTable) LocalState() []byte {
+	t.mtx.Lock()
+	entries, rec := t.table.Entries(), t.record
+	t.mtx.Unlock()
+	m := message{Entries: make([]receivedEntry, len(entries)), Record: rec}
+	for i, e := range entries {
+		m.Entries[i].Entry = e
+	}
+	return t.cluster.encode(m)
+}
+
+// receiveEntries merges the ring entries and the record of a message.
+func (t *memberTable) receiveEntries(m message) {
+	t.mtx.Lock()
+	defer t.mtx.Unlock()
+	if t.stopped {
 		return
 	}
-
-	if tenant.ValidateID(m.Tenant) == nil && n.broadcastManifest(m.Tenant, m.Version) && n.onManifest != nil {
-		n.onManifest(m.Tenant, m.Version)
-	}
-
-	n.mtx.Lock()
-	defer n.mtx.Unlock()
-	if n.stopped {
-		return
-	}
-	now := n.now()
+	now := t.now()
 	for i := range m.Entries {
 		e := &m.Entries[i].Entry
 		switch {
 		case m.Entries[i].err != nil || e.ID() == "": // A JSON null decodes as an entry without an ID.
-			n.metrics.dropped.WithLabelValues(reasonMalformed).Inc()
+			t.metrics.dropped.WithLabelValues(reasonMalformed).Inc()
 			continue
-		case e.ID() == n.instance.ID:
-			n.receiveOwnEntry(e)
+		case e.ID() == t.instance.ID:
+			t.receiveOwnEntry(e)
 		case ring.Expired(e, now):
 			continue
 		}
-		n.merge(*e)
+		t.merge(*e)
 	}
-	n.mergeRecord(m.Record) // The entries come first, because they have the addresses of new disks.
+	t.mergeRecord(m.Record) // The entries come first, because they have the addresses of new disks.
 }
 
 // broadcast queues a ring entry for gossip, replacing any queued entry of the same instance.
 // isChange must be false for a plain heartbeat and true for any other update. In a large cluster,
 // entries with isChange set are sent first.
-func (n *Node) broadcast(e ring.Entry, isChange bool) {
-	msg := n.encode(message{Entries: []receivedEntry{{Entry: e}}})
-	if len(msg) > maxPacketBytes-len(n.cfg.ClusterLabel)-packetOverhead {
+func (t *memberTable) broadcast(e ring.Entry, isChange bool) {
+	msg := t.cluster.encode(message{Entries: []receivedEntry{{Entry: e}}})
+	if len(msg) > maxPacketBytes-len(t.cfg.ClusterLabel)-packetOverhead {
 		// The entry still spreads through full state exchanges.
-		n.metrics.dropped.WithLabelValues(reasonTooLarge).Inc()
+		t.metrics.dropped.WithLabelValues(reasonTooLarge).Inc()
 		return
 	}
-	n.queue.entries.QueueBroadcast(&broadcast{name: e.ID(), msg: msg})
-	if isChange && n.table.Len() > maxSmallCluster {
-		n.queue.changes.QueueBroadcast(&broadcast{name: e.ID(), msg: msg})
+	t.queue.entries.QueueBroadcast(&broadcast{name: e.ID(), msg: msg})
+	if isChange && t.table.Len() > maxSmallCluster {
+		t.queue.changes.QueueBroadcast(&broadcast{name: e.ID(), msg: msg})
 	}
 }
 
@@ -172,32 +169,4 @@ func (b *broadcast) Finished()       {}
 func (b *broadcast) Invalidates(other memberlist.Broadcast) bool {
 	o, ok := other.(*broadcast)
 	return ok && o.name == b.name
-}
-
-// OnManifest registers fn to be called when another ring member reports a newer version of a tenant's
-// manifest. fn must not block. OnManifest must be called before the Node starts.
-func (n *Node) OnManifest(fn func(tenantID string, version uint64)) { n.onManifest = fn }
-
-// AnnounceManifest notifies the other instances by gossip that this process has written a new version
-// of a tenant's manifest. It does not block. Delivery is not guaranteed, so the other instances must
-// also poll the bucket.
-func (n *Node) AnnounceManifest(tenantID string, version uint64) {
-	n.broadcastManifest(tenantID, version)
-}
-
-// broadcastManifest gossips to the other members that a new version of the tenant's manifest exists. It
-// reports whether it queued a message. It queues none if this or a newer version is already known.
-func (n *Node) broadcastManifest(tenantID string, version uint64) bool {
-	n.manifestMtx.Lock()
-	defer n.manifestMtx.Unlock()
-	if version <= n.manifests[tenantID] {
-		return false
-	}
-	if len(n.manifests) >= maxManifests {
-		clear(n.manifests)
-	}
-	n.manifests[tenantID] = version
-	msg := n.encode(message{Tenant: tenantID, Version: version})
-	n.queue.manifests.QueueBroadcast(&broadcast{name: tenantID, msg: msg})
-	return true
 }

@@ -84,7 +84,7 @@ func newMetrics(reg prometheus.Registerer, n *Node) *metrics {
 const stateDead = "DEAD"
 
 // observe updates the gauges that are derived from the ring. It must not be called concurrently.
-func (m *metrics) observe(n *Node, r *ring.Ring, now time.Time) {
+func (m *metrics) observe(t *transport, r *ring.Ring, now time.Time) {
 	counts, oldest, skewed := map[string]int{}, now.UnixMilli(), 0
 	for _, member := range r.All() {
 		if member.State == ring.Left {
@@ -93,7 +93,7 @@ func (m *metrics) observe(n *Node, r *ring.Ring, now time.Time) {
 		if member.Seen > 0 { // A disk in the record may have no entry.
 			oldest = min(oldest, member.Seen)
 		}
-		if n.skew(&member) != 0 {
+		if t.skew(&member) != 0 {
 			skewed++
 		}
 		state := member.State.String()
@@ -118,5 +118,5 @@ func (m *metrics) observe(n *Node, r *ring.Ring, now time.Time) {
 	}
 	m.oldest.Set(float64(now.UnixMilli()-oldest) / 1000)
 	m.skewed.Set(float64(skewed))
-	m.ownership.Set(r.Placement("", 0).Share(n.instance.ID))
+	m.ownership.Set(r.Placement("", 0).Share(t.instance.ID))
 }

@@ -174,7 +174,7 @@ func TestOwnLoopbackAddress(t *testing.T) {
 		{"127.0.0.1:7946", "127.0.0.2:7946", false},
 		{"127.0.0.1:7946", "127.0.0.1:7947", false},
 	} {
-		n := &Node{cfg: Config{BindAddress: tc.bind}, port: 7946}
+		n := &transport{process: &process{cfg: Config{BindAddress: tc.bind}}, port: 7946}
 		require.Equal(t, tc.want, n.isSelf(tc.address), "%+v", tc)
 	}
 }

@@ -121,13 +121,12 @@ func (n *Node) MemberlistPage() MemberlistPage {
 	}
 	slices.SortFunc(page.Members, func(a, b MemberlistMember) int { return cmp.Compare(a.Name, b.Name) })
 
-	n.mtx.Lock()
-	for _, id := range slices.Sorted(maps.Keys(n.peers)) {
-		if at := n.peers[id]; !seen[at] {
+	peers := n.knownPeers()
+	for _, id := range slices.Sorted(maps.Keys(peers)) {
+		if at := peers[id]; !seen[at] {
 			page.Missing = append(page.Missing, MemberlistMember{Instance: id, Address: at})
 		}
 	}
-	n.mtx.Unlock()
 	return page
 }
 

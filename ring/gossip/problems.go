@@ -5,9 +5,9 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
-	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/record"
 )
@@ -56,49 +56,64 @@ type problem struct {
 	due          time.Time
 }
 
+// problemSet holds the current problems. It is safe for concurrent use.
+type problemSet struct {
+	*process
+
+	problemsMtx sync.Mutex // No other lock of the Node is acquired while it is held.
+	byKind      map[string]problem
+}
+
+// problemText returns the description of a problem, or "" if there is none of that kind.
+func (s *problemSet) problemText(kind string) string {
+	s.problemsMtx.Lock()
+	defer s.problemsMtx.Unlock()
+	return s.byKind[kind].text
+}
+
 // setProblem records a problem of the given kind, or clears it if text is "". It logs a new problem
-// once it has lasted for logDelay. The caller must hold n.mtx.
-func (n *Node) setProblem(kind, text string, logDelay time.Duration) {
-	p, known := n.problems[kind]
+// once it has lasted for logDelay.
+func (s *problemSet) setProblem(kind, text string, logDelay time.Duration) {
+	s.problemsMtx.Lock()
+	defer s.problemsMtx.Unlock()
+	p, known := s.byKind[kind]
 	if text == "" {
-		delete(n.problems, kind)
-		n.metrics.problems.WithLabelValues(kind).Set(0)
+		delete(s.byKind, kind)
+		s.metrics.problems.WithLabelValues(kind).Set(0)
 		return
 	}
 
-	now := n.now()
+	now := s.now()
 	if !known {
 		p.due = now.Add(logDelay)
 	}
 	p.text = text
 	if p.logged != text && !now.Before(p.due) {
 		p.logged, p.due = text, now.Add(problemLogInterval)
-		n.log.Error("ring member needs operator action", "kind", kind, "problem", text)
+		s.log.Error("ring member needs operator action", "kind", kind, "problem", text)
 	}
-	n.problems[kind] = p
-	n.metrics.problems.WithLabelValues(kind).Set(1)
+	s.byKind[kind] = p
+	s.metrics.problems.WithLabelValues(kind).Set(1)
 }
 
 // SetProblem reports err as a problem of the given kind in the health check, the log and the metrics of
 // the ring. A nil error ends the problem.
-func (n *Node) SetProblem(kind string, err error) {
+func (s *problemSet) SetProblem(kind string, err error) {
 	text := ""
 	if err != nil {
 		text = err.Error()
 	}
-	n.mtx.Lock()
-	defer n.mtx.Unlock()
-	n.setProblem(kind, text, logAfter)
+	s.setProblem(kind, text, logAfter)
 }
 
 // Problems returns descriptions of the member's current problems that need operator action, for
 // status pages.
-func (n *Node) Problems() []string {
-	n.mtx.Lock()
-	defer n.mtx.Unlock()
+func (s *problemSet) Problems() []string {
+	s.problemsMtx.Lock()
+	defer s.problemsMtx.Unlock()
 	var texts []string
-	for _, kind := range slices.Sorted(maps.Keys(n.problems)) {
-		if text := n.problems[kind].text; !slices.Contains(texts, text) {
+	for _, kind := range slices.Sorted(maps.Keys(s.byKind)) {
+		if text := s.byKind[kind].text; !slices.Contains(texts, text) {
 			texts = append(texts, text)
 		}
 	}
@@ -106,31 +121,31 @@ func (n *Node) Problems() []string {
 }
 
 // checkProblems looks for cluster-wide faults, such as a wrong replication factor or zone setup,
-// and updates the problems that this member reports. The caller must hold n.mtx.
-func (n *Node) checkProblems(now time.Time) {
-	n.setProblem(problemReplicationFactor, n.replicationFactorProblem(), 0)
-	n.setProblem(problemZones, zonesProblem(n.Ring()), zonesGracePeriod)
+// and updates the problems that this member reports. The caller must hold t.mtx.
+func (t *memberTable) checkProblems(now time.Time) {
+	t.problems.setProblem(problemReplicationFactor, t.replicationFactorProblem(), 0)
+	t.problems.setProblem(problemZones, zonesProblem(t.Ring()), zonesGracePeriod)
 
 	problem := ""
 	switch {
-	case n.record == nil || !n.record.Pending():
-		n.pendingSince = time.Time{}
-	case n.pendingSince.IsZero():
-		n.pendingSince = now
-	case now.Sub(n.pendingSince) > pendingGracePeriod:
-		problem = strings.Join(n.Ring().Waits(), ". ")
+	case t.record == nil || !t.record.Pending():
+		t.pendingSince = time.Time{}
+	case t.pendingSince.IsZero():
+		t.pendingSince = now
+	case now.Sub(t.pendingSince) > pendingGracePeriod:
+		problem = strings.Join(t.Ring().Waits(), ". ")
 	}
-	n.setProblem(problemPending, problem, 0)
+	t.problems.setProblem(problemPending, problem, 0)
 }
 
 // replicationFactorProblem returns an error message if the configured factor is not in effect, and ""
-// otherwise. The caller must hold n.mtx.
-func (n *Node) replicationFactorProblem() string {
-	if n.record == nil || n.record.Phase != record.Open || n.record.Factor == n.factor {
+// otherwise. The caller must hold t.mtx.
+func (t *memberTable) replicationFactorProblem() string {
+	if t.record == nil || t.record.Phase != record.Open || t.record.Factor == t.factor {
 		return ""
 	}
 	return fmt.Sprintf("-ring.replication-factor is %d, but the cluster has replication factor %d; correct the "+
-		"setting, or POST /ring/replication-factor?factor=%[1]d", n.factor, n.record.Factor)
+		"setting, or POST /ring/replication-factor?factor=%[1]d", t.factor, t.record.Factor)
 }
 
 // zonesProblem returns an error message if the ingesters' zones are misconfigured, and ""
@@ -159,45 +174,4 @@ func zonesProblem(r *ring.Ring) string {
 	default:
 		return ""
 	}
-}
-
-// Forget marks the entry of a dead member as LEFT. It rejects an ingester, which only the membership record
-// can remove. If the member still runs, it announces itself again.
-func (n *Node) Forget(id string) error {
-	n.mtx.Lock()
-	defer n.mtx.Unlock()
-	n.publish()
-	switch m, ok := n.Ring().Get(id); {
-	case !ok || m.State == ring.Left:
-		return errkind.New(errkind.NotFound, "member %q not found in the ring", id)
-	case id == n.instance.ID || n.Ring().Alive(m, n.now()) || m.Has(ring.RoleIngester):
-		return errkind.New(errkind.Unprocessable, "member %q is alive; stop it first, then remove it from the ring", id)
-	default:
-		n.log.Warn("member forgotten (removed from the ring) on operator request", "member", id)
-		m.State = ring.Left
-		m.Counter++
-		n.merge(ring.MemberEntry(m))
-		return nil
-	}
-}
-
-// Clock is the subset of wallclock.Clock that the node uses to detect clock skew.
-type Clock interface {
-	Observe(name string, theirs, now time.Time, sample bool)
-}
-
-// maxSkew is the clock difference above which a member is reported as skewed. It allows for a
-// heartbeat that takes 30 seconds to arrive.
-const maxSkew = time.Minute
-
-// skew returns how far the clock of m is ahead of the local clock, or a negative duration if it is
-// behind. It returns 0 if the difference is within tolerance. It also returns 0 for an unreachable
-// member, whose last heartbeat may have been relayed late.
-func (n *Node) skew(m *ring.Member) time.Duration {
-	ahead := time.Duration(m.Heartbeat-m.Seen) * time.Millisecond
-	late := 3 * time.Duration(m.Interval) * time.Millisecond // A full exchange can deliver a lost heartbeat this late.
-	if (ahead > maxSkew || ahead < -maxSkew-late) && n.nodes.live(m) {
-		return ahead
-	}
-	return 0
 }

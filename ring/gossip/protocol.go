@@ -34,10 +34,10 @@ func parseNodeMeta(data []byte) (m nodeMeta) {
 // checkProtocol returns an error if a remote member has another protocol version, and may belong
 // to this cluster. The members of other clusters are left to checkSameCluster, because an address that
 // has moved to another cluster must not block an upgrade.
-func (n *Node) checkProtocol(peer nodeMeta) error {
-	own := n.Cluster()
+func (c *clusterIdentity) checkProtocol(peer nodeMeta) error {
+	own := c.Cluster()
 	mayBeOwnCluster := own == "" || peer.cluster == "" || peer.cluster == own
-	if peer.protocol != n.instance.Protocol && mayBeOwnCluster {
+	if peer.protocol != c.instance.Protocol && mayBeOwnCluster {
 		return fmt.Errorf("%s%q", otherProtocolPrefix, peer.release)
 	}
 	return nil
@@ -51,22 +51,10 @@ func releaseFromJoinError(err error) (release string, ok bool) {
 	return release, ok
 }
 
-// lastKnownRelease describes the release of the member at a gossip address from the saved ring.
-func (n *Node) lastKnownRelease(address string) string {
-	n.mtx.Lock()
-	defer n.mtx.Unlock()
-	for id, at := range n.peers {
-		if e, ok := n.table.Get(id); ok && at == address && e.Member.Version != "" {
-			return e.Member.Version + " (when it was last seen)"
-		}
-	}
-	return "0.3.0 or earlier"
-}
-
 // CheckProtocols returns an error before the first attempt to reach the other members, and while one of
 // them has another protocol version.
-func (n *Node) CheckProtocols() error {
-	result := n.lastJoin.Load()
+func (j *joiner) CheckProtocols() error {
+	result := j.lastJoin.Load()
 	if result == nil {
 		return errors.New("waiting for the first attempt to reach the addresses in -memberlist.join")
 	}
