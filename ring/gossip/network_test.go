@@ -18,6 +18,9 @@ import (
 	"github.com/duramendb/duramen/ring/record"
 )
 
+// hungStreamTimeout expires only if the code under test waits for an unresponsive connection.
+const hungStreamTimeout = time.Minute
+
 // TestOverLoopback uses real sockets, hostnames in the join list, and a peer that accepts
 // connections but never responds.
 func TestOverLoopback(t *testing.T) {
@@ -28,6 +31,7 @@ func TestOverLoopback(t *testing.T) {
 	for _, id := range []string{"a", "b"} {
 		require.NoError(t, rec.Join(record.Disk{StorageID: id, Instance: id + "-0", Zone: id}, 3))
 	}
+	log := &logs{t: t}
 	start := func(id string, join ...string) *Node {
 		cfg := defaults()
 		cfg.BindAddress, cfg.Join, cfg.EncryptionKeys = "127.0.0.1:0", join, secret.Text(testKey(32, "k"))
@@ -42,20 +46,22 @@ func TestOverLoopback(t *testing.T) {
 				return []net.IP{net.IPv4(127, 0, 0, 1)}, nil
 			},
 		}
-		n, err := New(cfg, ring.Config{}, self, t.TempDir(), time.Now, slog.New(slog.DiscardHandler),
-			prometheus.NewRegistry())
+		n, err := New(cfg, ring.Config{}, self, t.TempDir(), time.Now, slog.New(log), prometheus.NewRegistry())
 		require.NoError(t, err)
+		n.streamTimeout = hungStreamTimeout
 		require.NoError(t, n.Service().Start(t.Context()))
 		t.Cleanup(func() { require.NoError(t, n.Service().Stop()) })
 		return n
 	}
-	began := time.Now()
 	alone := start("c", unresponsive.Addr().String())
 	joining, err := unresponsive.Accept()
 	require.NoError(t, err)
 	defer joining.Close()
+	_, err = joining.Read(make([]byte, 1)) // The dial has returned, so its cancellation cannot end the connection.
+	require.NoError(t, err)
 	require.NoError(t, alone.Service().Stop())
-	require.Less(t, time.Since(began), streamTimeout, "an unresponsive peer must not delay shutdown")
+	require.True(t, log.has("joining a member failed"))
+	require.False(t, log.has("i/o timeout"), "an unresponsive peer must not delay shutdown")
 
 	seed := start("a")
 	require.NoError(t, seed.Activate(t.Context()))
@@ -64,10 +70,9 @@ func TestOverLoopback(t *testing.T) {
 	_, port, err := net.SplitHostPort(seed.MemberlistPage().Address)
 	require.NoError(t, err)
 
-	began = time.Now()
 	second := start("b", unresponsive.Addr().String(), "localhost:"+port, "no-such-name.localhost:7946")
 	require.NoError(t, second.Activate(t.Context()))
-	require.Less(t, time.Since(began), streamTimeout, "an unresponsive peer must not delay joining")
+	require.Nil(t, second.lastJoin.Load(), "activation must not wait until the unresponsive peer ends the round")
 	for _, n := range []*Node{seed, second} {
 		n.Update(func(m *ring.Member) { m.State = ring.Active })
 	}
@@ -115,21 +120,18 @@ func TestSeedThatJoinsItself(t *testing.T) {
 	require.NoError(t, free.Close())
 	cfg := defaults()
 	cfg.BindAddress, cfg.Join = "127.0.0.1:"+port, []string{"localhost:" + port}
-	cfg.RejoinInterval = 10 * time.Millisecond
+	log := &logs{t: t}
 	n, err := New(cfg, ring.Config{}, Instance{ID: "seed", StorageID: "s", Roles: []ring.Role{ring.RoleIngester}},
-		t.TempDir(), time.Now, slog.New(slog.DiscardHandler), nil)
+		t.TempDir(), time.Now, slog.New(log), nil)
 	require.NoError(t, err)
-	began, initial := time.Now(), n.lastJoin.Load()
 	require.NoError(t, n.Service().Start(t.Context()))
-	require.NoError(t, n.Activate(t.Context()))
-	require.Less(t, time.Since(began), streamTimeout)
+	defer func() { require.NoError(t, n.Service().Stop()) }()
 
-	// Check before Stop, which can cancel a join attempt. That attempt reports the address as missing.
-	require.Eventually(t, func() bool {
-		last := n.lastJoin.Load()
-		return last != initial && len(last.missing) == 0
-	}, 10*time.Second, time.Millisecond, "the member must recognize its own address")
-	require.NoError(t, n.Service().Stop())
+	require.NoError(t, n.Activate(t.Context()))
+	round := n.lastJoin.Load()
+	require.Positive(t, round.total)
+	require.Empty(t, round.missing, "the member must recognize its own address")
+	require.False(t, log.has("push/pull"), "the member must not connect to itself")
 }
 
 // TestUnreachableGRPCAddressFailsStartup checks that a member does not start gossiping if other
