@@ -40,9 +40,9 @@ func (g *gatedBucket) PutIfAbsent(ctx context.Context, key string, data []byte) 
 
 // queuedEdits returns the number of edits that are queued for the test tenant.
 func queuedEdits(o *Owner) int {
-	o.mu.Lock()
-	c := o.tenants["acme"]
-	o.mu.Unlock()
+	o.cache.mu.Lock()
+	c := o.cache.tenants["acme"]
+	o.cache.mu.Unlock()
 	c.queue.mu.Lock()
 	defer c.queue.mu.Unlock()
 	return len(c.queue.waiting)
@@ -83,7 +83,7 @@ func TestCancelledBatchWriterDoesNotFailOtherEdits(t *testing.T) {
 	leader := make(chan error, 1)
 
 	// Queue the followers first, so that they become part of the leader's batch.
-	c, err := o.acquire("acme")
+	c, err := o.cache.acquire("acme")
 	require.NoError(t, err)
 	require.NoError(t, c.lock(t.Context()))
 	var done sync.WaitGroup
@@ -107,7 +107,7 @@ func TestCancelledBatchWriterDoesNotFailOtherEdits(t *testing.T) {
 	cancel()
 	require.Equal(t, errkind.Canceled, errkind.Of(<-leader))
 	done.Wait()
-	o.release(c)
+	o.cache.release(c)
 	m, err := o.Current(t.Context(), "acme")
 	require.NoError(t, err)
 	require.GreaterOrEqual(t, len(m.Blocks), followers)
@@ -145,7 +145,7 @@ func TestAbandonedEditIsNotRequeued(t *testing.T) {
 	o := newTestOwner(g, time.Now)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	c, err := o.acquire("acme")
+	c, err := o.cache.acquire("acme")
 	require.NoError(t, err)
 	require.NoError(t, c.lock(t.Context()))
 	follower := make(chan error, 1)
@@ -167,7 +167,7 @@ func TestAbandonedEditIsNotRequeued(t *testing.T) {
 	cancel()
 	require.Equal(t, errkind.Canceled, errkind.Of(<-leader))
 	c.unlock()
-	o.release(c)
+	o.cache.release(c)
 	require.Zero(t, queuedEdits(o))
 }
 
@@ -186,7 +186,7 @@ func TestConcurrentRefreshesShareTheirRequests(t *testing.T) {
 	require.NoError(t, err)
 	before := len(bkt.Ops())
 
-	c, err := o.acquire("acme")
+	c, err := o.cache.acquire("acme")
 	require.NoError(t, err)
 	require.NoError(t, c.lock(t.Context()))
 	const readers = 50
@@ -202,21 +202,21 @@ func TestConcurrentRefreshesShareTheirRequests(t *testing.T) {
 	}
 	begun.Wait()
 	users := func() int {
-		o.mu.Lock()
-		defer o.mu.Unlock()
+		o.cache.mu.Lock()
+		defer o.cache.mu.Unlock()
 		return c.users
 	}
 	require.Eventually(t, func() bool { return users() == readers+1 }, time.Minute, time.Millisecond)
 	c.unlock()
 	done.Wait()
-	o.release(c)
+	o.cache.release(c)
 	require.Less(t, len(bkt.Ops())-before, readers/2)
 }
 
 func TestMemoryForManifestsIsBounded(t *testing.T) {
 	bkt := bucket.NewInMemory()
 	o := newTestOwner(bkt, time.Now)
-	o.maxWeight = 10 * (tenantWeight + 2)
+	o.cache.maxWeight = 10 * (tenantWeight + 2)
 	for n := range 50 {
 		for b := range 2 {
 			_, err := o.Add(t.Context(), fmt.Sprintf("tenant-%02d", n), testBlock(b))
@@ -225,9 +225,9 @@ func TestMemoryForManifestsIsBounded(t *testing.T) {
 		_, err := o.Current(t.Context(), "tenant-00")
 		require.NoError(t, err)
 	}
-	require.Len(t, o.tenants, 10)
-	require.Contains(t, o.tenants, "tenant-00", "a recently used tenant must stay cached")
-	require.Equal(t, 10*(tenantWeight+2), o.weight)
+	require.Len(t, o.cache.tenants, 10)
+	require.Contains(t, o.cache.tenants, "tenant-00", "a recently used tenant must stay cached")
+	require.Equal(t, 10*(tenantWeight+2), o.cache.weight)
 	m, err := o.Current(t.Context(), "tenant-20")
 	require.NoError(t, err)
 	require.Len(t, m.Blocks, 2, "an evicted manifest must be reloaded")
@@ -235,11 +235,11 @@ func TestMemoryForManifestsIsBounded(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, AddResult{Version: 3}, added)
 
-	before := o.weight
-	o.maxWeight *= 2
+	before := o.cache.weight
+	o.cache.maxWeight *= 2
 	_, err = o.Delete(t.Context(), "tenant-30", Deletion{Selectors: []string{"up"}})
 	require.NoError(t, err)
-	require.Equal(t, before+1, o.weight, "deletions must count toward the weight")
+	require.Equal(t, before+1, o.cache.weight, "deletions must count toward the weight")
 }
 
 func TestTenants(t *testing.T) {

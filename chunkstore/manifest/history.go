@@ -26,14 +26,14 @@ type lostHistory struct {
 // HistoryLost reports whether the bucket has lost the manifest versions that this process has read. The cached
 // manifest then lacks either the changes after the loss or the records before it. HistoryLost performs no I/O.
 func (o *Owner) HistoryLost(tenantID string) bool {
-	c := o.loaded(tenantID)
+	c := o.cache.loaded(tenantID)
 	return c != nil && c.lost.Load() != nil
 }
 
-// checkLostHistories returns an error if a lost history was confirmed recently. The caller must hold o.mu.
+// checkLostHistories returns an error if a lost history was confirmed recently.
 func (o *Owner) checkLostHistories() error {
 	var tenants []string
-	for id, c := range o.tenants {
+	for id, c := range o.cache.all() {
 		if lost := c.lost.Load(); lost != nil && o.now().Sub(lost.confirmed) < lossReportedFor {
 			tenants = append(tenants, id)
 		}

@@ -201,7 +201,7 @@ func (o *Owner) follow(ctx context.Context, c *tenantState, m *Manifest, began t
 // markNewest records that m was the newest manifest version at the given time.
 func (o *Owner) markNewest(c *tenantState, m *Manifest, at time.Time) {
 	c.confirmed = at
-	o.recordPoll(c.tenant, m, at)
+	o.polls.record(c.tenant, m, at)
 }
 
 // invalidateIfCorrupt drops the cached copy of a tenant's manifest if err reports corrupt data.
@@ -295,18 +295,14 @@ func (o *Owner) FindUnlistedBlock(ctx context.Context, tenantID string) (ulid.UL
 		return ulid.ULID{}, err
 	}
 
-	o.mu.Lock()
-	s := o.pollStates[tenantID]
-	compared := s != nil && s.compared
-	o.mu.Unlock()
 	// After a scan, any blocks that are still unlisted were left out on purpose.
-	if compared {
+	if o.polls.isCompared(tenantID) {
 		return ulid.ULID{}, nil
 	}
 
 	found, err := o.findBlock(ctx, tenantID,
 		func(_ ulid.ULID, _ string, fresh bool) (bool, error) { return fresh, nil })
-	if c := o.loaded(tenantID); c != nil && !found.IsZero() {
+	if c := o.cache.loaded(tenantID); c != nil && !found.IsZero() {
 		c.probes.Store(maxProbes) // Queries now fail, so the next refresh must find a rebuilt manifest.
 	}
 	return found, err
@@ -344,25 +340,6 @@ func (o *Owner) findBlock(
 	return found, nil
 }
 
-const (
-	// pollBusy is the manifest poll interval for a tenant that is receiving blocks.
-	pollBusy = 10 * time.Minute
-
-	// pollIdle is the maximum manifest poll interval, which applies to idle tenants.
-	pollIdle = 2 * time.Hour
-
-	// pollDivisor divides the time since a tenant's last change to give its poll interval.
-	// Ingesters upload a block every two hours, and two hours divided by 12 equals pollBusy.
-	pollDivisor = 12
-)
-
-// PollInterval returns how long to wait before checking a tenant's list of blocks for changes
-// again. The interval is a twelfth of the time since the last change, so inactive tenants are
-// checked less often. It is clamped to the range [busy, idle].
-func PollInterval(sinceChange, busy, idle time.Duration) time.Duration {
-	return max(busy, min(sinceChange/pollDivisor, idle))
-}
-
 // LastAddedAt returns when the most recently added block entered the manifest, in milliseconds
 // since the Unix epoch. It returns 0 if the manifest has no blocks.
 func (m *Manifest) LastAddedAt() int64 {
@@ -373,36 +350,10 @@ func (m *Manifest) LastAddedAt() int64 {
 	return last
 }
 
-// pollState records when a tenant's manifest was last polled and when it last changed. It also records
-// whether the list was compared with the blocks in the bucket. This state is kept even if the manifest
-// is evicted from memory.
-type pollState struct {
-	compared bool // True once the manifest has been compared with the blocks in the bucket.
-	// polledAt is when the newest version was last confirmed, or the zero time if it never was.
-	// changedAt is when a new version was last found or a block was last added.
-	polledAt, changedAt time.Time
-	version             uint64
-}
-
-// pollStateFor returns the record of when a tenant's manifest was last checked for changes. It creates
-// the record if necessary. The caller must hold o.mu.
-func (o *Owner) pollStateFor(tenantID string) *pollState {
-	s := o.pollStates[tenantID]
-	if s == nil {
-		s = &pollState{}
-		o.pollStates[tenantID] = s
-	}
-	return s
-}
-
 // MarkCompared records that a bucket scan has compared the tenant's stored blocks with its manifest.
 // After such a scan, any block that is still unlisted was left out on purpose, so FindUnlistedBlock no
 // longer reports blocks for this tenant.
-func (o *Owner) MarkCompared(tenantID string) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.pollStateFor(tenantID).compared = true
-}
+func (o *Owner) MarkCompared(tenantID string) { o.polls.markCompared(tenantID) }
 
 // Poll returns a tenant's manifest, for callers that watch many tenants. It reloads the manifest from
 // the bucket at an interval between ten minutes (for a tenant that is adding blocks) and two hours (for
@@ -415,35 +366,8 @@ func (o *Owner) Poll(ctx context.Context, tenantID string) (*Manifest, error) {
 		return nil, err
 	}
 
-	now := o.now()
-	o.mu.Lock()
-	s := o.pollStateFor(tenantID)
-	due := now.Sub(s.polledAt) >= PollInterval(now.Sub(s.changedAt), pollBusy, pollIdle) || now.Before(s.polledAt)
-	o.mu.Unlock()
-
-	if !due {
+	if !o.polls.isDue(tenantID, o.now()) {
 		return o.Known(tenantID), nil
 	}
 	return o.Refresh(ctx, tenantID)
-}
-
-// recordPoll records that a check of the bucket at the given time found m to be the tenant's newest
-// manifest. The record determines when the bucket is checked again.
-func (o *Owner) recordPoll(tenantID string, m *Manifest, at time.Time) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	s := o.pollStates[tenantID]
-	if s == nil {
-		return
-	}
-	if lastAdded := time.UnixMilli(m.LastAddedAt()); lastAdded.After(s.changedAt) {
-		s.changedAt = lastAdded
-	}
-	if !s.polledAt.IsZero() && m.Version != s.version {
-		s.changedAt = at
-	}
-	if m.Version < s.version { // The manifest that the last scan has compared is lost.
-		s.compared = false
-	}
-	s.polledAt, s.version = at, m.Version
 }

@@ -20,11 +20,11 @@ var ErrReadable = errors.New("the newest version of the tenant's block list is n
 // existing manifest is intact, Restore returns ErrReadable, unless the "force" argument is true.
 // Restore also fails if another writer updates the manifest concurrently.
 func (o *Owner) Restore(ctx context.Context, tenantID string, m Manifest, force bool) (*Manifest, error) {
-	c, err := o.acquire(tenantID)
+	c, err := o.cache.acquire(tenantID)
 	if err != nil {
 		return nil, err
 	}
-	defer o.release(c)
+	defer o.cache.release(c)
 	return o.withLock(ctx, c, "restore", func() (*Manifest, error) { return o.restore(ctx, c, m, force) })
 }
 

@@ -17,7 +17,7 @@ func (m *Manifest) Summarize() *Manifest {
 // Summary is like Known, but falls back to a summary from OfferSummary. The caller must therefore not rely on
 // the blocks of the result.
 func (o *Owner) Summary(tenantID string) *Manifest {
-	if c := o.loaded(tenantID); c != nil {
+	if c := o.cache.loaded(tenantID); c != nil {
 		return c.currentOrSummary()
 	}
 	return nil
@@ -31,11 +31,11 @@ func (c *tenantState) currentOrSummary() *Manifest {
 // OfferSummary caches a summary from another process, unless a later summary is cached. Any version from
 // the bucket takes precedence. OfferSummary returns an error for an invalid tenant ID.
 func (o *Owner) OfferSummary(m *Manifest) error {
-	c, err := o.acquire(m.Tenant)
+	c, err := o.cache.acquire(m.Tenant)
 	if err != nil {
 		return err
 	}
-	defer o.release(c)
+	defer o.cache.release(c)
 	for old := c.summary.Load(); (old == nil || old.Version < m.Version) && !c.summary.CompareAndSwap(old, m); {
 		old = c.summary.Load()
 	}
@@ -43,8 +43,4 @@ func (o *Owner) OfferSummary(m *Manifest) error {
 }
 
 // CachedTenants returns the IDs of the tenants in the cache, in no particular order.
-func (o *Owner) CachedTenants() []string {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return slices.Collect(maps.Keys(o.tenants))
-}
+func (o *Owner) CachedTenants() []string { return slices.Collect(maps.Keys(o.cache.all())) }

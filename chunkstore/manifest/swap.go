@@ -48,11 +48,11 @@ func (q *queue) abandon(r *request) {
 // queued and written together as one new manifest version. The first waiting goroutine to acquire the
 // tenant's lock performs that write.
 func (o *Owner) submit(ctx context.Context, tenantID string, e edit) error {
-	c, err := o.acquire(tenantID)
+	c, err := o.cache.acquire(tenantID)
 	if err != nil {
 		return err
 	}
-	defer o.release(c)
+	defer o.cache.release(c)
 
 	r := &request{edit: e, done: make(chan error, 1)}
 	c.queue.push(r)

@@ -105,7 +105,7 @@ func TestOnlyFirstVersionNeedsListingOfBlocks(t *testing.T) {
 // The record of a scan outlives the cached manifest, which would otherwise reveal the loss.
 func TestFindUnlistedBlockIgnoresScanBeforeLoss(t *testing.T) {
 	o := newTestOwner(bucket.NewInMemory(), func() time.Time { return time.Now().Add(time.Hour) })
-	o.maxWeight = 0 // Each call evicts the manifest.
+	o.cache.maxWeight = 0 // Each call evicts the manifest.
 	buckettest.Put(t, o.bkt, "acme/"+testBlock(1).ULID.String()+"/meta.json", "{}")
 	addElsewhere(t, o, 1, 1)
 	_, err := o.Poll(t.Context(), "acme")
