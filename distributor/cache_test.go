@@ -17,6 +17,7 @@ import (
 
 	"github.com/duramendb/duramen/distributor/tenantcache"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/test/leasecheck"
 )
 
 func largeAccount() *tenantcache.Account { return tenantcache.NewBudget(1 << 30).NewAccount() }
@@ -121,7 +122,7 @@ func TestFullCacheEvictsOnlyInactiveSeries(t *testing.T) {
 	const budget, series = 256 << 10, 20_000
 	var logged bytes.Buffer
 	d, err := New(Config{SeriesCacheBytes: budget}, Options{}, pusherFunc(acceptAll),
-		permissiveLimits(), newLimiter(1<<30), slog.New(slog.NewTextHandler(&logged, nil)), nil)
+		permissiveLimits(), leasecheck.Limiter(t, 1<<30), slog.New(slog.NewTextHandler(&logged, nil)), nil)
 	require.NoError(t, err)
 	now := time.Now()
 	d.now = func() time.Time { return now }

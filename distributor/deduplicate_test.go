@@ -27,6 +27,7 @@ import (
 	"github.com/duramendb/duramen/ring/memberrpc"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/faketime"
+	"github.com/duramendb/duramen/test/leasecheck"
 )
 
 // enableHA connects d to the voter of a single node.
@@ -260,7 +261,7 @@ func TestHAStandbyAheadOfLaggingLeaderMustRetry(t *testing.T) {
 
 func TestHAWaitingStandbyLeavesMemoryForLeader(t *testing.T) {
 	runHA(t, func(t *testing.T, f *haFixture) {
-		f.inflight = newLimiter(2 << 20)
+		f.inflight = leasecheck.Limiter(t, 2<<20)
 		lagging := haSeries("prod", "a", 1)
 		lagging.Samples[0].Timestamp -= time.Hour.Milliseconds()
 		f.requireStored([]string{prodSeries + " 1"}, lagging)

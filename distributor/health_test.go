@@ -53,6 +53,7 @@ func TestPersistentUnavailabilityFailsTheWritesCheck(t *testing.T) {
 			}
 			d, _ := newTestDistributor(t, pusherFunc(reject), permissiveLimits())
 			account := d.inflight.NewAccount("t")
+			defer account.Close()
 			require.NoError(t, account.Charge(held))
 			for range 5 {
 				require.NoError(t, d.CheckWrites())

@@ -18,9 +18,9 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/duramendb/duramen/distributor/remotewrite"
-	"github.com/duramendb/duramen/internal/inflight"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/leasecheck"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -55,15 +55,10 @@ func acceptAll(_ context.Context, _ string, b *ingesterapi.Batch, r *ingesterapi
 func newTestDistributor(t testing.TB, p Pusher, l tenant.LimitsSource) (*Distributor, *prometheus.Registry) {
 	t.Helper()
 	reg := prometheus.NewRegistry()
-	d, err := New(Config{SeriesCacheBytes: 64 << 20}, Options{}, p, l, newLimiter(1<<30),
+	d, err := New(Config{SeriesCacheBytes: 64 << 20}, Options{}, p, l, leasecheck.Limiter(t, 1<<30),
 		slog.New(slog.DiscardHandler), reg)
 	require.NoError(t, err)
 	return d, reg
-}
-
-func newLimiter(maxBytes int64) *inflight.Limiter {
-	return inflight.New(inflight.Config{MaxBytes: maxBytes, MaxRequests: 2}, tenant.ClientKey,
-		slog.New(slog.DiscardHandler), nil)
 }
 
 // post sends a remote write 1.0 or 2.0 message to the handler.

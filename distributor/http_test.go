@@ -26,6 +26,7 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/leasecheck"
 )
 
 const type2 = "application/x-protobuf;proto=" + remotewrite.Message2
@@ -251,7 +252,7 @@ func TestInflightLimit(t *testing.T) {
 	other.Close()
 	require.Zero(t, d.inflight.HeldBytes())
 
-	d.inflight = newLimiter(3 * perRequest)
+	d.inflight = leasecheck.Limiter(t, 3*perRequest)
 	require.Equal(t, http.StatusRequestEntityTooLarge, post(t, d, scrape(5000, 0)).Code,
 		"a request that can never fit must not get a retryable status")
 }

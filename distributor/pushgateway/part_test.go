@@ -15,10 +15,10 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/distributor"
-	"github.com/duramendb/duramen/internal/inflight"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/leasecheck"
 )
 
 // mixedSet is a storage.SeriesSet with a push time and a wide series in each of 100 groups, and the
@@ -46,8 +46,8 @@ func TestRepetitionIsCompleteWithinAnyAccount(t *testing.T) {
 	const series = 2000
 	for _, limit := range []int64{1, 2 << 20, 1 << 30} {
 		log, limits := slog.New(slog.DiscardHandler), tenant.StaticLimits(tenant.Values{})
-		accounts := memaccount.New(memaccount.Config{StateBytes: 1 << 30, DefaultLimit: limit}, log, nil)
-		memory := inflight.New(inflight.Config{MaxBytes: 1 << 30, MaxRequests: 2}, tenant.ClientKey, log, nil)
+		accounts := leasecheck.Accounts(t, memaccount.Config{StateBytes: 1 << 30, DefaultLimit: limit})
+		memory := leasecheck.Limiter(t, 1<<30)
 		written, peak := map[string]bool{}, int64(0)
 		pusher := observingPusher(func(b *ingesterapi.Batch) {
 			peak = max(peak, accounts.Usage("t")[memaccount.Pushgateway.String()])

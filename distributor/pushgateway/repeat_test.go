@@ -15,10 +15,10 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/distributor"
-	"github.com/duramendb/duramen/internal/inflight"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/faketime"
+	"github.com/duramendb/duramen/test/leasecheck"
 )
 
 // TestRepetitionIncludesNewerSamples covers the sample of a failed push, which only one replica has.
@@ -67,7 +67,7 @@ func TestRateLimitedTenantsDoNotDelayOtherTenants(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		log, pusher := slog.New(slog.DiscardHandler), &slowPusher{}
 		limits := tenant.StaticLimits(tenant.Values{IngestionRate: 5})
-		memory := inflight.New(inflight.Config{MaxBytes: 1 << 30, MaxRequests: 2}, tenant.ClientKey, log, nil)
+		memory := leasecheck.Limiter(t, 1<<30)
 		d, err := distributor.New(distributor.Config{}, distributor.Options{}, pusher, limits, memory, log, nil)
 		require.NoError(t, err)
 		scan := func(

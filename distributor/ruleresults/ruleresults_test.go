@@ -23,9 +23,9 @@ import (
 
 	"github.com/duramendb/duramen/distributor"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/inflight"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/leasecheck"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -68,8 +68,7 @@ func newTest(t *testing.T, values tenant.Values) (*store, *Writer, *prometheus.R
 	t.Helper()
 	s := &store{t: t, floats: map[string][]ingesterapi.Float{}, histograms: map[string][]ingesterapi.Histogram{}}
 	reg := prometheus.NewRegistry()
-	memory := inflight.New(inflight.Config{MaxBytes: 1 << 30, MaxRequests: 2}, tenant.ClientKey,
-		slog.New(slog.DiscardHandler), nil)
+	memory := leasecheck.Limiter(t, 1<<30)
 	d, err := distributor.New(distributor.Config{}, distributor.Options{}, s, tenant.StaticLimits(values), memory,
 		slog.New(slog.DiscardHandler), reg)
 	require.NoError(t, err)

@@ -19,6 +19,7 @@ import (
 	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/internal/rpc/rpcframe"
 	"github.com/duramendb/duramen/internal/tracing"
 	"github.com/duramendb/duramen/tenant"
@@ -198,8 +199,8 @@ func (p *serverStream) receive() error {
 		// Cap the weight, so that an oversized frame does not block forever.
 		weight := min(int64(len(f)), s.bufferLimit)
 		// All tenants share the stream, so waiting for the backlog of one tenant would block the others.
-		share := s.shares.NewLease(section.tenant)
-		if !share.TryGrow(max(weight, 1)) {
+		share := admission.NewLease(memaccount.Charge{}, admission.Shares{s.shares.Share(section.tenant)})
+		if share.Try(max(weight, 1)) != nil {
 			p.send(encodeResponse(number, nil, errkind.Wrap(errkind.Unavailable, errTenantShare)))
 			continue
 		}

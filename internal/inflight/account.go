@@ -10,6 +10,7 @@ import (
 	"os"
 	"time"
 
+	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/memaccount"
 )
@@ -48,10 +49,9 @@ func (e *BodyTooLargeError) Error() string {
 type Account struct {
 	limiter *Limiter
 	sender  sender
-	lease   lease
-	charge  memaccount.Charge // mirrors the lease in the tenant's memory account
-	buffer  *[]byte           // holds the body; nil before the first read
-	partner *Account          // see Pair; may be nil
+	lease   admission.Lease
+	buffer  *[]byte  // holds the body; nil before the first read
+	partner *Account // see Pair; may be nil
 }
 
 // AccountFor returns an empty account for an HTTP request. The caller must close it.
@@ -60,14 +60,12 @@ func (l *Limiter) AccountFor(r *http.Request) Account { return l.newAccount(l.se
 // NewAccount is like AccountFor, for a client inside the process. Such a client is not a tenant.
 func (l *Limiter) NewAccount(client string) Account {
 	from := sender{client, client}
-	return Account{limiter: l, sender: from, lease: l.memory.newLease(from)}
+	return Account{limiter: l, sender: from, lease: admission.NewLease(memaccount.Charge{}, l.memory.shares(from))}
 }
 
 func (l *Limiter) newAccount(from sender) Account {
-	return Account{
-		limiter: l, sender: from, lease: l.memory.newLease(from),
-		charge: l.cfg.Accounts.NewCharge(from.tenant, memaccount.Requests),
-	}
+	charge := l.cfg.Accounts.NewCharge(from.tenant, memaccount.Requests)
+	return Account{limiter: l, sender: from, lease: admission.NewLease(charge, l.memory.shares(from))}
 }
 
 // Pair records that a and b belong to the same request, until one of them is closed. Charge then compares
@@ -75,15 +73,14 @@ func (l *Limiter) newAccount(from sender) Account {
 func (a *Account) Pair(b *Account) { a.partner, b.partner = b, a }
 
 // Bytes returns the memory that is charged to the account.
-func (a *Account) Bytes() int64 { return a.lease.held() }
+func (a *Account) Bytes() int64 { return a.lease.Held() }
 
 // Charge adds n bytes to the account. It returns an errkind.TooLarge error if the request alone
 // needs more than one client may hold, so that the client does not retry it. If other requests hold
 // the memory, it returns an errkind.Unavailable error that wraps ErrOverBudget.
 func (a *Account) Charge(n int64) error {
 	l := a.limiter
-	needed := a.lease.held() + n
-	total := needed
+	total := a.Bytes() + n
 	if a.partner != nil {
 		total += a.partner.Bytes()
 	}
@@ -91,21 +88,20 @@ func (a *Account) Charge(n int64) error {
 		return errkind.New(errkind.TooLarge, "request too large: it needs %d bytes of memory, and one client may use "+
 			"half of server.max_inflight_bytes, which is %d; the operator can raise this limit", total, l.cfg.MaxBytes)
 	}
-	if err := a.charge.Resize(needed); err != nil {
-		if limit := l.cfg.Accounts.Limit(a.sender.tenant); total > limit {
-			return errkind.New(errkind.TooLarge, "request too large: it needs %d bytes of memory, and "+
-				"max_memory_bytes is %d; the operator can raise this limit", total, limit)
-		}
+
+	switch err := a.lease.Try(n); {
+	case err == nil:
+		return nil
+	case errors.Is(err, admission.ErrFull):
+		return l.reject(reasonMemory, a.sender, fmt.Errorf(
+			"%w: in bytes, %s; server.max_inflight_bytes is %d; %s; the operator can raise this limit",
+			ErrOverBudget, l.memory.usage(a.sender), l.cfg.MaxBytes, sharesText))
+	case total > l.cfg.Accounts.Limit(a.sender.tenant):
+		return errkind.New(errkind.TooLarge, "request too large: it needs %d bytes of memory, and "+
+			"max_memory_bytes is %d; the operator can raise this limit", total, l.cfg.Accounts.Limit(a.sender.tenant))
+	default:
 		return l.reject(reasonMemory, a.sender, fmt.Errorf("%w: %w", ErrOverBudget, err))
 	}
-	if n == 0 || a.lease.tryGrow(n) {
-		return nil
-	}
-
-	a.charge.Force(a.lease.held())
-	return l.reject(reasonMemory, a.sender, fmt.Errorf(
-		"%w: in bytes, %s; server.max_inflight_bytes is %d; %s; the operator can raise this limit",
-		ErrOverBudget, l.memory.usage(a.sender), l.cfg.MaxBytes, sharesText))
 }
 
 // HasHeadroom reports whether the account's client and tenant use at most a quarter of each limit, and
@@ -124,8 +120,7 @@ func (a *Account) Close() {
 		a.partner.partner, a.partner = nil, nil
 	}
 	a.recycleBuffer()
-	a.lease.release()
-	a.charge.Release()
+	a.lease.Release()
 }
 
 // ReadBody reads the body of r and charges its memory as it arrives. It must be called at most

@@ -41,34 +41,13 @@ func (u usage) String() string {
 	return fmt.Sprintf("this client uses %d, its tenant %d, and all clients %d", u.client, u.tenant, u.total)
 }
 
+// shares returns the two shares that the requests of a sender count against.
+func (b budget) shares(s sender) admission.Shares {
+	return admission.Shares{b.byClient.Share(s.client), b.byTenant.Share(s.tenant)}
+}
+
 func (b budget) usage(s sender) (u usage) {
-	u.client, u.total = b.byClient.Usage(s.client)
-	u.tenant, _ = b.byTenant.Usage(s.tenant)
+	u.client, u.total = b.byClient.Share(s.client).Usage()
+	u.tenant, _ = b.byTenant.Share(s.tenant).Usage()
 	return u
-}
-
-// lease is the part of a budget that one request holds. It must not be copied after tryGrow.
-type lease struct{ client, tenant admission.Lease }
-
-func (b budget) newLease(s sender) lease {
-	return lease{client: b.byClient.NewLease(s.client), tenant: b.byTenant.NewLease(s.tenant)}
-}
-
-func (l *lease) held() int64 { return l.client.Held() }
-
-// tryGrow adds n to the lease if both shares permit it.
-func (l *lease) tryGrow(n int64) bool {
-	if !l.client.TryGrow(n) {
-		return false
-	}
-	if !l.tenant.TryGrow(n) {
-		l.client.Shrink(n)
-		return false
-	}
-	return true
-}
-
-func (l *lease) release() {
-	l.tenant.Release()
-	l.client.Release()
 }

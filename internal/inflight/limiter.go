@@ -128,12 +128,12 @@ const HTTP2Bytes = 512 << 10
 func (l *Limiter) Handler(maxBodyBytes int64, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		from := l.senderOf(r)
-		slot, account := l.requests.newLease(from), l.newAccount(from)
-		defer slot.release()
+		slot, account := admission.NewLease(memaccount.Charge{}, l.requests.shares(from)), l.newAccount(from)
+		defer slot.Release()
 		defer account.Close()
 
 		var err error
-		if !slot.tryGrow(1) {
+		if slot.Try(1) != nil {
 			err = l.reject(reasonRequests, from, fmt.Errorf("too many requests in flight: %s; the limit is %d; %s; "+
 				"the operator can raise server.max_connections and the open file limit",
 				l.requests.usage(from), l.cfg.MaxRequests, sharesText))

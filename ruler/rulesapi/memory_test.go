@@ -2,7 +2,6 @@ package rulesapi
 
 import (
 	"context"
-	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -19,6 +18,7 @@ import (
 	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/ruler"
 	"github.com/duramendb/duramen/test/faketime"
+	"github.com/duramendb/duramen/test/leasecheck"
 )
 
 func TestGroupsWithoutMemoryAreReported(t *testing.T) {
@@ -36,7 +36,7 @@ func TestResponsesAreChargedUntilReleased(t *testing.T) {
 		Namespace: "team/a", Name: "alerts",
 		Rules: []ruler.RuleState{{Name: "Always", State: "firing", Alerts: []*v1.Alert{alert}}},
 	}})
-	a.accounts = memaccount.New(memaccount.Config{DefaultLimit: 4 << 20}, slog.New(slog.DiscardHandler), nil)
+	a.accounts = leasecheck.Accounts(t, memaccount.Config{DefaultLimit: 4 << 20})
 	for _, path := range []string{"rules", "alerts"} {
 		unread, err := a.Endpoints()[path](httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/", nil), "a")
 		require.NoError(t, err)

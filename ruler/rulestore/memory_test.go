@@ -17,11 +17,12 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/leasecheck"
 )
 
-func chargedStore(bkt bucket.Bucket, stateBytes int64) *Store {
+func chargedStore(t *testing.T, bkt bucket.Bucket, stateBytes int64) *Store {
 	s := newStore(bkt)
-	s.ChargeTo(memaccount.New(memaccount.Config{StateBytes: stateBytes, DefaultLimit: 64 << 20}, discardLogger(), nil))
+	s.ChargeTo(leasecheck.Accounts(t, memaccount.Config{StateBytes: stateBytes, DefaultLimit: 64 << 20}))
 	return s
 }
 
@@ -54,7 +55,7 @@ func TestChargeCoversDefinitions(t *testing.T) {
 			}
 		}
 		store(t, newStore(bkt), "t", g)
-		s, before := chargedStore(bkt, 1<<30), liveHeap()
+		s, before := chargedStore(t, bkt, 1<<30), liveHeap()
 		_, err := s.Get(t.Context(), "t")
 		require.NoError(t, err)
 		heap, charged := liveHeap()-before, s.accounts.Usage("t")["rules"]
@@ -77,7 +78,7 @@ func TestOversizedStoredRulesAreOmittedAndCanBeDeleted(t *testing.T) {
 	require.NoError(t, err)
 
 	for range 2 { // The second start reads the cache file of the first.
-		s, before := chargedStore(bkt, 2<<20), liveHeap()
+		s, before := chargedStore(t, bkt, 2<<20), liveHeap()
 		s.EnableLocalCache(dir)
 		sets, err := s.Sets(t.Context())
 		require.NoError(t, err)
@@ -86,7 +87,7 @@ func TestOversizedStoredRulesAreOmittedAndCanBeDeleted(t *testing.T) {
 		require.ErrorIs(t, sets["t"].Groups[7].OmittedError(), memaccount.ErrExhausted)
 	}
 
-	s := chargedStore(bkt, 2<<20)
+	s := chargedStore(t, bkt, 2<<20)
 	require.Equal(t, 422, serve(t, s, "GET", "/", "").Code)
 	require.Equal(t, 422, serve(t, s, "POST", "/n", "name: new").Code)
 	full := s.accounts.NewCharge("t", memaccount.Alerts)
@@ -104,7 +105,7 @@ func TestOversizedStoredRulesAreOmittedAndCanBeDeleted(t *testing.T) {
 }
 
 func TestGroupThatDoesNotFitIsRejected(t *testing.T) {
-	s := chargedStore(bucket.NewInMemory(), 1<<20)
+	s := chargedStore(t, bucket.NewInMemory(), 1<<20)
 	body := func(n int) string { return "name: g\nrules:\n" + strings.Repeat("- {record: a, expr: b}\n", n) }
 	require.Equal(t, 422, serve(t, s, "POST", "/n", body(1000)).Code)
 	require.Equal(t, 202, serve(t, s, "POST", "/n", body(10)).Code)
@@ -127,7 +128,7 @@ func (w stalledWriter) Write(b []byte) (int, error) {
 }
 
 func TestListIsStreamedAndCharged(t *testing.T) {
-	s := chargedStore(bucket.NewInMemory(), 1<<30)
+	s := chargedStore(t, bucket.NewInMemory(), 1<<30)
 	store(t, s, "t", group("n", "g", slices.Repeat([]string{strings.Repeat("x", 1000)}, 2000)...))
 	var heap, charged int64
 	before := liveHeap()
@@ -172,7 +173,7 @@ func (p hookedParser) ParseExpr(text string) (parser.Expr, error) {
 
 func TestPostIsChargedAndStopsWhenCanceled(t *testing.T) {
 	for _, rule := range []string{"- {record: a, expr: b, labels: {a,b,c,d}}\n", "- *r\n"} {
-		s := chargedStore(bucket.NewInMemory(), 1<<30)
+		s := chargedStore(t, bucket.NewInMemory(), 1<<30)
 		body := "name: g\nrules:\n- &r {record: a, expr: b, labels: {a,b}}\n" + strings.Repeat(rule, 3000)
 		ctx, cancel := context.WithCancel(t.Context())
 		before, calls := liveHeap(), 0
