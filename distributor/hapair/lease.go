@@ -44,7 +44,7 @@ const (
 	maxChanges = 32
 	// maxHistoryBytes limits the total length of these names. Names of up to 64 bytes never reach it.
 	maxHistoryBytes = maxTerms * 64
-	// reservedTermsBytes is charged for the terms of every pair, so that a failover never needs more memory. It
+	// reservedTermsBytes is charged for the terms of every pair, so that a failover rarely needs more memory. It
 	// holds 16 terms with usual names. Reserving the longest history would leave room for too few pairs.
 	reservedTermsBytes = 2 << 10
 	// MaxNameBytes limits the length of cluster and replica names, which voters keep in memory.

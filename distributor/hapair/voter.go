@@ -176,8 +176,14 @@ func (v *Voter) claim(c claim) (vote, error) {
 
 	h := old.apply(c, now, floor, timeout)
 	if t.charge.Resize(others+historyBytes(c.Cluster, h)) != nil {
-		for termsBytes(h.Terms) > termsBytes(old.Terms) {
+		// Forgetting a term rejects all samples up to its end, so only expired terms may make room. Without
+		// a vote, the distributor makes the client retry.
+		expired := h.last().Until - max(pairRetention, limits.OutOfOrderTimeWindow).Milliseconds()
+		for len(h.Terms) > 1 && h.Terms[0].Until < expired && termsBytes(h.Terms) > termsBytes(old.Terms) {
 			h = h.withoutOldestTerm()
+		}
+		if err := t.charge.Resize(others + historyBytes(c.Cluster, h)); err != nil {
+			return vote{}, err
 		}
 	}
 	before, after := old.last(), h.last()
