@@ -9,7 +9,7 @@ import (
 
 // standbyAudit passes a sample of the dropped series of one request to the HA auditor.
 type standbyAudit struct {
-	r   *request
+	r   *resolver
 	now time.Time
 
 	standby *haaudit.Standby // nil if the current replica is not audited

@@ -74,9 +74,10 @@ func BenchmarkKeys1(b *testing.B) {
 	r := &request{}
 	r.Request.Reset(marshal1(b, scrape(perRequest, 0)), 1<<30, r)
 	require.NoError(b, remotewrite.Decode1(&r.Request))
+	var keys []key
 	begin := cputime.Used()
 	for b.Loop() {
-		r.keys = h.labelKeys(r.keys[:0], &r.Request)
+		keys = h.labelKeys(keys[:0], &r.Request)
 	}
 	reportPerSample(b, begin)
 }
@@ -86,10 +87,11 @@ func BenchmarkKeys2(b *testing.B) {
 	r := &request{}
 	r.Request.Reset(marshal2(b, toFormat2(scrape(perRequest, 0))), 1<<30, r)
 	require.NoError(b, remotewrite.Decode2(&r.Request))
+	var keys, symbols []key
 	begin := cputime.Used()
 	for b.Loop() {
-		r.symbols = h.symbolHashes(r.symbols[:0], &r.Request)
-		r.keys = h.refKeys(r.keys[:0], &r.Request, r.symbols)
+		symbols = h.symbolHashes(symbols[:0], &r.Request)
+		keys = h.refKeys(keys[:0], &r.Request, symbols)
 	}
 	reportPerSample(b, begin)
 }

@@ -1,20 +1,20 @@
 package distributor
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
-	"math"
-	"math/rand/v2"
+	"io"
 	"net/http"
 	"slices"
-	"time"
 
 	"github.com/golang/snappy"
+	"github.com/klauspost/compress/gzip"
+	"github.com/klauspost/compress/zstd"
 
 	"github.com/duramendb/duramen/distributor/remotewrite"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/inflight"
-	"github.com/duramendb/duramen/tenant"
 )
 
 const (
@@ -25,115 +25,167 @@ const (
 	// maxSnappyRatio is just above the highest compression ratio of snappy, which encodes a copy of
 	// 64 bytes in 3 bytes.
 	maxSnappyRatio = 22
-	// retryAfter is the minimum delay in a Retry-After header. Jitter extends the delay to up to
-	// twice its length, so that clients do not all retry at the same time.
-	retryAfter = time.Second
+	// maxUnmeasuredBytes is the size up to which a body is decompressed in one pass. The size of a
+	// larger body is measured first, so that a compression bomb is rejected before it takes memory.
+	maxUnmeasuredBytes = 8 << 20
+	// maxZstdWindow is the largest window that RFC 9659 allows in HTTP.
+	maxZstdWindow = 8 << 20
 )
 
-// internalClient is the client that the memory of writes from within the process is charged to. It
-// is separate from the tenant, so that a tenant's uploads cannot block its rule results.
-const internalClient = "internal:writes"
-
-// reserve counts n more bytes against the memory limit for in-flight requests. It returns the errors
-// of inflight.Account.Charge.
-func (r *request) reserve(n int64) error {
-	err := r.memory.Charge(n)
-	if errors.Is(err, inflight.ErrOverBudget) {
-		r.d.writes.RecordFailure(r.tenant.id, err)
-	}
-	return err
-}
-
-// Grant reserves at least n more bytes of memory for decoding the request, and returns the reserved
-// amount. The bytes count against the memory limit for in-flight requests. Grant returns an error
-// if decoding needs too much memory. It implements remotewrite.Memory.
-//
-// Grant also fails if the request is canceled. That stops the decoders of all formats, because they
-// charge memory as they proceed.
-func (r *request) Grant(n int) (int, error) {
-	if err := r.canceled(); err != nil || n == 0 {
-		return 0, err
-	}
-
-	const step = 256 << 10
-	n = max(n, step)
-	r.grants += n
-	// The limit protects against a malicious body that expands into a huge number of series, each
-	// encoded in only two bytes.
-	if limit := 4*r.maxBytes + step; r.grants > limit {
-		return 0, r.tooLarge(fmt.Sprintf("decoding needs %d bytes of memory (more than 4 times the limit)", r.grants))
-	}
-	return n, r.reserve(int64(n))
-}
-
-// read reads the compressed body into r.compressed.
-func (r *request) read(w http.ResponseWriter, req *http.Request) (err error) {
-	r.compressed, err = r.memory.ReadBody(w, req, int64(snappy.MaxEncodedLen(r.maxBytes)))
+// read reads the compressed body into p.compressed.
+func (p *payload) read(w http.ResponseWriter, req *http.Request) (err error) {
+	p.compressed, err = p.memory.ReadBody(w, req, int64(snappy.MaxEncodedLen(p.maxBytes)))
 	if tooLarge, ok := errors.AsType[*inflight.BodyTooLargeError](err); ok {
-		return r.tooLarge(fmt.Sprintf("compressed body has %d bytes", tooLarge.Bytes))
+		return p.tooLarge(fmt.Sprintf("compressed body has %d bytes", tooLarge.Bytes))
 	}
 	if errors.Is(err, inflight.ErrOverBudget) {
-		r.d.writes.RecordFailure(r.tenant.id, err)
+		p.d.writes.RecordFailure(p.tenant.id, err)
 	} else if err != nil {
-		r.uploadFailed = true
+		p.uploadFailed = true
 	}
 	return err
 }
 
-// decompress decodes the snappy block in r.compressed into r.body. It validates the decoded length
+// decompress decodes the snappy block in p.compressed into p.body. It validates the decoded length
 // in the block header before it allocates memory.
-func (r *request) decompress() error {
-	n, err := snappy.DecodedLen(r.compressed)
+func (p *payload) decompress() error {
+	n, err := snappy.DecodedLen(p.compressed)
 	switch {
 	case err != nil:
 		return errkind.New(errkind.Invalid, "decompress request body: invalid snappy block: %w", err)
-	case n > r.maxBytes:
-		return r.tooLarge(fmt.Sprintf("decoded body has %d bytes", n))
-	case n > maxSnappyRatio*len(r.compressed):
+	case n > p.maxBytes:
+		return p.tooLarge(fmt.Sprintf("decoded body has %d bytes", n))
+	case n > maxSnappyRatio*len(p.compressed):
 		return errkind.New(errkind.Invalid,
 			"decompress request body: invalid snappy block: %d bytes cannot expand to the declared length of %d",
-			len(r.compressed), n)
+			len(p.compressed), n)
 	}
 
-	if err := r.reserve(int64(n)); err != nil {
+	if err := p.reserve(int64(n)); err != nil {
 		return err
 	}
-	r.decodedBytes = n
-	if r.body, err = snappy.Decode(slices.Grow(r.body[:0], n)[:n], r.compressed); err != nil {
+	p.decodedBytes = n
+	if p.body, err = snappy.Decode(slices.Grow(p.body[:0], n)[:n], p.compressed); err != nil {
 		return errkind.New(errkind.Invalid, "decompress request body: invalid snappy block: %w", err)
 	}
 	return nil
 }
 
-// tooLarge returns the error for a request that exceeds max_request_bytes. The "size" argument
-// describes the part of the request that is too large.
-func (r *request) tooLarge(size string) error {
-	return errkind.New(errkind.TooLarge, "request too large: %s, limit max_request_bytes is %d; send fewer series "+
-		"per request, or %s", size, r.maxBytes, tenant.RaiseHint)
-}
-
-// rateLimited returns the error for a request that must wait because of the tenant's rate limit.
-// rate is the limit that this distributor enforces, in samples per second.
-func (r *request) rateLimited(rate float64, wait time.Duration) error {
-	share := ""
-	if r.d.opts.Clustered {
-		share = ", which is this distributor's share"
+// decodeContent returns the decompressed form of p.compressed.
+func (p *payload) decodeContent(encoding string) ([]byte, error) {
+	var err error
+	switch encoding {
+	case "", "identity":
+		if len(p.compressed) > p.maxBytes {
+			return nil, p.tooLarge(fmt.Sprintf("body has %d bytes", len(p.compressed)))
+		}
+		p.decodedBytes = len(p.compressed)
+		return p.compressed, nil
+	case "snappy":
+		err = p.decompress()
+	case "x-snappy-framed":
+		err = p.inflate(func(from io.Reader) (io.Reader, error) { return snappy.NewReader(from), nil })
+	case "gzip":
+		err = p.inflate(func(from io.Reader) (io.Reader, error) { return gzip.NewReader(from) })
+	case "zstd":
+		err = p.inflateZstd()
+	default:
+		err = errkind.New(errkind.UnsupportedMedia, "content encoding %s is not supported; use gzip, zstd or snappy",
+			quote(encoding))
 	}
-	return &errkind.Error{Kind: errkind.Limited, RetryAfter: wait, Err: fmt.Errorf(
-		"ingestion rate limit exceeded (ingestion_rate of %.8g samples per second%s): the tenant is %.0f samples "+
-			"over its ingestion_burst_size of %d; no samples of this request were stored; %s",
-		rate, share, wait.Seconds()*rate, r.limits.IngestionBurstSize, tenant.RaiseHint)}
+	return p.body, err
 }
 
-// overloaded returns an errkind.Unavailable error, which makes the remote-write client retry after
-// a short delay.
-func overloaded(format string, args ...any) error {
-	return &errkind.Error{Kind: errkind.Unavailable, RetryAfter: retryAfter, Err: fmt.Errorf(format, args...)}
+// inflateZstd decompresses p.compressed into p.body. The decoder allocates the window that a frame
+// declares. So the window of the first frame is charged, and later frames must not exceed it.
+func (p *payload) inflateZstd() error {
+	var header zstd.Header
+	if err := header.Decode(p.compressed); err != nil {
+		return p.undecodable(err)
+	}
+	window := header.WindowSize
+	if header.SingleSegment {
+		window = header.FrameContentSize
+	}
+	window = min(max(window, zstd.MinWindowSize), maxZstdWindow)
+	if err := p.reserve(2 * int64(window)); err != nil {
+		return err
+	}
+
+	decoder, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(window))
+	if err != nil {
+		return fmt.Errorf("create zstd decoder: %w", err)
+	}
+	defer decoder.Close()
+	return p.inflate(func(from io.Reader) (io.Reader, error) { return decoder, decoder.Reset(from) })
 }
 
-// retryAfterSeconds converts a delay to the value of a Retry-After header, in whole seconds and at
-// least 1. Random jitter may double the delay, but never adds more than 30 seconds.
-func retryAfterSeconds(wait time.Duration) int {
-	s := max(wait, retryAfter).Seconds()
-	return int(math.Ceil(s + rand.Float64()*min(s, 30)))
+// inflate decompresses p.compressed into p.body. open returns a reader that decompresses a stream.
+func (p *payload) inflate(open func(io.Reader) (io.Reader, error)) error {
+	stream, err := open(p.compressedReader())
+	if err != nil {
+		return p.undecodable(err)
+	}
+
+	p.body = p.body[:0]
+	for limit := min(maxUnmeasuredBytes, p.maxBytes); len(p.body) < limit; {
+		have := len(p.body)
+		step := min(max(have, 32<<10), limit-have)
+		if err := p.reserve(int64(step)); err != nil {
+			return err
+		}
+		// Unlike io.ReadFull, a Buffer distinguishes the end of the stream from a truncated stream.
+		buffer := bytes.NewBuffer(slices.Grow(p.body, step+bytes.MinRead))
+		n, err := buffer.ReadFrom(io.LimitReader(stream, int64(step)))
+		p.decodedBytes += int(n)
+		if p.body = buffer.Bytes(); err != nil || int(n) < step {
+			return p.undecodable(err)
+		}
+	}
+
+	rest, err := io.CopyN(io.Discard, stream, int64(p.maxBytes-len(p.body)+1))
+	p.decodedBytes += int(rest)
+	if err == nil {
+		return p.tooLarge(fmt.Sprintf("decoded body has more than %d bytes", p.maxBytes))
+	}
+	if !errors.Is(err, io.EOF) {
+		return p.undecodable(err)
+	}
+	if err := p.reserve(rest); err != nil {
+		return err
+	}
+	p.body = make([]byte, len(p.body)+int(rest))
+	if stream, err = open(p.compressedReader()); err == nil {
+		_, err = io.ReadFull(stream, p.body)
+	}
+	return p.undecodable(err)
+}
+
+// compressedReader returns a reader of p.compressed that fails if the request is canceled. A check of the
+// decompressed stream would come too late, because one Read can consume millions of empty frames.
+func (p *payload) compressedReader() io.Reader {
+	return cancelableReader{bytes.NewReader(p.compressed), p}
+}
+
+type cancelableReader struct {
+	from    io.Reader
+	payload *payload
+}
+
+func (c cancelableReader) Read(p []byte) (int, error) {
+	if err := c.payload.canceled(); err != nil {
+		return 0, err
+	}
+	return c.from.Read(p)
+}
+
+// undecodable returns the error for a body that cannot be decompressed, or nil if err is nil.
+func (p *payload) undecodable(err error) error {
+	if err == nil {
+		return nil
+	}
+	if canceled := p.canceled(); canceled != nil {
+		return canceled
+	}
+	return errkind.New(errkind.Invalid, "decompress request body: %w", err)
 }

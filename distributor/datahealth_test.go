@@ -40,7 +40,7 @@ func BenchmarkClientTracking(b *testing.B) {
 	tracker := clients.New(time.Now, slog.New(slog.DiscardHandler), nil)
 	handler := tracker.Observe(http.HandlerFunc(func(_ http.ResponseWriter, req *http.Request) {
 		w := clients.WriteOf(req.Context())
-		r.describeClient(w)
+		r.labeler.describeClient(w)
 		describeResult(w, &WriteResult{}, nil)
 	}))
 	req := httptest.NewRequestWithContext(tenant.WithID(b.Context(), "t"), http.MethodPost, "/", nil)

@@ -91,7 +91,7 @@ func TestCancellationStopsDecoding(t *testing.T) {
 				r := canceledRequest(t, c.format, compress(t, "snappy", nest(body, c.path...)))
 				err := r.decode()
 				if err == nil && len(r.Labels) > 0 {
-					_, _, err = r.buildLabels(0, r.labelLimits())
+					_, _, err = r.resolver.buildLabels(0, r.labelLimits())
 				}
 				require.Equal(t, errkind.Canceled, errkind.Of(err), err)
 			}

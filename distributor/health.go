@@ -1,9 +1,12 @@
 package distributor
 
 import (
+	"fmt"
+
 	"github.com/duramendb/duramen/distributor/remotewrite"
 	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // CheckWrites is the health check that fails if writes keep failing or make no progress.
@@ -54,4 +57,32 @@ func warningEvent(reason string) health.Event {
 	default:
 		return health.WriteAltered
 	}
+}
+
+// WarningResourceTooLarge is the reason of the warning for an OTLP resource whose attributes were shortened or
+// omitted.
+const WarningResourceTooLarge = "resource_too_large"
+
+// Problems reports the selected tenants whose distinct series are merged or deduplicated, or whose
+// recent writes were accepted with a warning.
+func (d *Distributor) Problems(selected tenant.Selection) (problems []tenant.Problem) {
+	for i, example := range d.events.Current(d.now()) {
+		if i.Problem() != "" && selected.Has(i.Tenant) {
+			problems = append(problems, tenant.Problem{
+				Tenant: i.Tenant, Kind: tenant.ProblemKind(i.Problem()), Reason: i.Reason, Value: 1, Example: example,
+			})
+		}
+	}
+	for _, t := range d.tenants.All() {
+		if d.opts.HAAuditor == nil || !selected.Has(t.id) {
+			continue
+		}
+		for _, l := range d.opts.HAAuditor.Losses(t.id) {
+			problems = append(problems, tenant.Problem{
+				Tenant: t.id, Kind: tenant.SeriesConflicts, Reason: "ha_pair", Value: float64(l.Missing),
+				Example: fmt.Sprintf("only replica %q of %q sends %s", l.Replica, l.Cluster, l.Example),
+			})
+		}
+	}
+	return problems
 }

@@ -3,6 +3,8 @@ package distributor
 import (
 	"context"
 	"fmt"
+	"math"
+	"math/rand/v2"
 	"mime"
 	"net"
 	"net/http"
@@ -27,6 +29,10 @@ const (
 	mediaType     = "application/x-protobuf"
 	acceptedTypes = mediaType + ";proto=" + remotewrite.Message2 + ", " + mediaType + ";proto=" + remotewrite.Message1
 )
+
+// retryAfter is the minimum delay in a Retry-After header. Jitter extends the delay to up to twice its
+// length, so that clients do not all retry at the same time.
+const retryAfter = time.Second
 
 // Handler returns the HTTP handler for remote-write requests. The request context must carry the
 // tenant ID (see tenant.WithID).
@@ -79,7 +85,8 @@ func (d *Distributor) writeBody(
 	begin, client := d.now(), clients.WriteOf(req.Context())
 	// The request gets its pooled buffers only after the upload, because a slow client could
 	// otherwise hold buffers that are not charged to it.
-	r := &request{d: d, format: f, memory: d.inflight.AccountFor(req)}
+	r := &request{payload: payload{d: d, format: f, memory: d.inflight.AccountFor(req)}}
+	r.connect()
 	defer r.release()
 	if u.Memory != nil {
 		r.memory.Pair(u.Memory)
@@ -92,16 +99,16 @@ func (d *Distributor) writeBody(
 				return withEndpointHint(err)
 			}
 			if err == nil {
-				r.describeClient(client)
+				r.labeler.describeClient(client)
 			}
 			return err
 		})
-		r.chargeBody(err)
+		r.rate.chargeBody(r.labeler.relabeling.readBytes, err)
 		if errkind.Of(err) == errkind.Limited {
 			r.tenant.flood.add(len(r.compressed), result.Sent.Samples(), begin)
 		}
 	} else {
-		result.Sent = r.sent
+		result.Sent = r.tally.sent
 	}
 
 	r.recordResult(u.Format, &result, err)
@@ -120,30 +127,13 @@ func (r *request) receive(w http.ResponseWriter, req *http.Request, now time.Tim
 	}
 	r.begin(id, now)
 	if samples, exceeded := r.tenant.flood.estimate(req.ContentLength, now); exceeded {
-		if err := r.takeRate(now, 0); err != nil {
-			r.sent.Floats = samples
+		if err := r.rate.take(now, 0); err != nil {
+			r.tally.sent.Floats = samples
 			r.tenant.received.Add(float64(samples))
 			return err
 		}
 	}
 	return r.read(w, req)
-}
-
-// begin prepares r for a write request of the tenant with the given ID. It does not apply the
-// ingestion rate limit. That limit is normally applied after decoding, when the number of samples
-// is known.
-func (r *request) begin(id string, now time.Time) {
-	// The tenant lookup takes locks and can stall, so the write health check tracks it. Reading the
-	// body is not tracked, because a slow client is not a server failure.
-	defer r.d.writes.Begin().Pause()
-	r.minute = uint32(now.Unix() / 60)
-	r.tenant = r.d.tenants.Get(id, r.minute)
-	r.limits = r.d.limits.For(id)
-
-	r.maxBytes = hardMaxRequestBytes
-	if n := r.limits.MaxRequestBytes; n > 0 {
-		r.maxBytes = min(n, hardMaxRequestBytes)
-	}
 }
 
 // negotiate determines the remote-write version from the Content-Type and Content-Encoding headers.
@@ -261,7 +251,7 @@ func (d *Distributor) observeClientClock(r *request, req *http.Request) {
 // server's clock may be behind. Such samples may be valid, so the client should resend them instead
 // of dropping them. The retry also repeats samples that were already stored, which is harmless.
 func (r *request) checkFuture(now time.Time) error {
-	if !r.hasFutureSamples || r.d.opts.Clock == nil {
+	if !r.tally.hasFutureSamples || r.d.opts.Clock == nil {
 		return nil
 	}
 	if err := r.d.opts.Clock.Check(now); err != nil && !r.d.opts.Clock.Ahead(now) {
@@ -274,4 +264,17 @@ func (r *request) checkFuture(now time.Time) error {
 				"checked its clock against other instances")
 	}
 	return nil
+}
+
+// overloaded returns an errkind.Unavailable error, which makes the remote-write client retry after
+// a short delay.
+func overloaded(format string, args ...any) error {
+	return &errkind.Error{Kind: errkind.Unavailable, RetryAfter: retryAfter, Err: fmt.Errorf(format, args...)}
+}
+
+// retryAfterSeconds converts a delay to the value of a Retry-After header, in whole seconds and at
+// least 1. Random jitter may double the delay, but never adds more than 30 seconds.
+func retryAfterSeconds(wait time.Duration) int {
+	s := max(wait, retryAfter).Seconds()
+	return int(math.Ceil(s + rand.Float64()*min(s, 30)))
 }

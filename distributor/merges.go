@@ -129,30 +129,30 @@ func (c *cache) setDisplaced(k key, displaced bool) {
 
 // findMerges warns if a new or displaced series of the pushed batch b shares its stored series with another. The
 // series must already be in c. The "series" callback maps an index in b.Series to an index in the request.
-func (r *request) findMerges(c *cache, b *ingesterapi.Batch, series func(int) int) {
-	if !r.changesLabels() {
+func (fw *forwarder) findMerges(c *cache, b *ingesterapi.Batch, series func(int) int) {
+	if !fw.labeler.changesLabels() {
 		return
 	}
-	limits := r.labelLimits()
+	limits := fw.labelLimits()
 	for j := range b.Series {
 		i, stored := series(j), b.Series[j].Labels
-		_, displaced := slices.BinarySearch(r.displaced, int32(i))
+		_, displaced := slices.BinarySearch(fw.resolver.displaced, int32(i))
 		from, to := valueRange(b, j)
 		if from > to || stored.IsEmpty() && !displaced {
 			continue
 		}
 		if stored.IsEmpty() {
-			s, err := r.prepareSeries(i, limits)
-			if err != nil || r.canceled() != nil { // The samples are stored, and the marks stay for the next request.
+			s, err := fw.labeler.prepareSeries(i, limits)
+			if err != nil || fw.canceled() != nil { // The samples are stored, and the marks stay for the next request.
 				return
 			}
 			stored = labels.New(s.labels...)
 		}
 
-		next := owner{key: r.keys[i], from: from, to: to, received: r.receivedHash(i), contested: displaced}
-		if !stored.IsEmpty() && c.claim(stored.Hash(), next, r.minute) {
-			r.Warn(ingesterapi.WarningMergedStreams, func() string {
-				return "metric_relabel_configs must keep a label that distinguishes " + r.describe(i) +
+		next := owner{key: fw.resolver.keys[i], from: from, to: to, received: fw.receivedHash(i), contested: displaced}
+		if !stored.IsEmpty() && c.claim(stored.Hash(), next, fw.minute) {
+			fw.Warn(ingesterapi.WarningMergedStreams, func() string {
+				return "metric_relabel_configs must keep a label that distinguishes " + fw.labeler.describe(i) +
 					" from other series, because several are stored as " + shorten(stored.String(), maxExample/2)
 			})
 		}
@@ -160,13 +160,13 @@ func (r *request) findMerges(c *cache, b *ingesterapi.Batch, series func(int) in
 }
 
 // receivedHash returns owner.received for series i, whose labels must be valid.
-func (r *request) receivedHash(i int) uint32 {
-	ls, _ := r.parseLabels(r.Labels[i])
-	isReplica := r.batchOf(i) != nil
+func (fw *forwarder) receivedHash(i int) uint32 {
+	ls, _ := fw.labeler.parseLabels(fw.Labels[i])
+	isReplica := fw.resolver.batchOf(i) != nil
 	var sum uint64
 	for _, l := range ls {
-		if l.Value != "" && (!isReplica || l.Name != r.ha.replicaLabel) {
-			sum += maphash.Comparable(r.d.hasher.labels[0], l)
+		if l.Value != "" && (!isReplica || l.Name != fw.labeler.haLabels.replicaLabel) {
+			sum += maphash.Comparable(fw.d.hasher.labels[0], l)
 		}
 	}
 	return uint32(sum)

@@ -31,7 +31,7 @@ const (
 // addMetadata adds the request's metric metadata to the batch for the ingester. For remote write
 // 1.0, it adds all metadata. Remote write 2.0 clients repeat the metadata with every sample, so it
 // is only added for series that are not cached or whose metadata has changed.
-func (r *request) addMetadata() error {
+func (r *resolver) addMetadata() error {
 	for _, m := range r.Metadata {
 		if err := r.appendMetadata(&r.Batch, m.Type, r.text(m.Family), r.text(m.Help), r.text(m.Unit)); err != nil {
 			return err
@@ -53,17 +53,17 @@ func (r *request) addMetadata() error {
 
 // addSeriesMetadata adds the metadata of series i in a remote write 2.0 request to b, if the series
 // has any. lset holds the stored labels of the series, or is empty if they were not built.
-func (r *request) addSeriesMetadata(b *ingesterapi.Batch, i int, lset labels.Labels) error {
+func (r *resolver) addSeriesMetadata(b *ingesterapi.Batch, i int, lset labels.Labels) error {
 	if r.metadataHashes[i] == 0 {
 		return nil
 	}
 	name := lset.Get(model.MetricNameLabel)
 	if name == "" {
-		ls, err := r.parseLabels(r.Labels[i])
+		ls, err := r.labeler.parseLabels(r.Labels[i])
 		if err != nil {
 			return r.decodeError(err)
 		}
-		s, err := r.relabel(ls, r.labelLimits())
+		s, err := r.labeler.relabel(ls, r.labelLimits())
 		if err := cmp.Or(err, r.canceled()); err != nil {
 			return err
 		}
@@ -78,7 +78,7 @@ func (r *request) addSeriesMetadata(b *ingesterapi.Batch, i int, lset labels.Lab
 // appendMetadata adds a metadata entry to b. It copies the strings, because ingesters retain them,
 // and truncates long texts. An entry that equals the previous entry is skipped. This removes most
 // duplicates, because the series of a metric family are usually adjacent.
-func (r *request) appendMetadata(b *ingesterapi.Batch, typ int32, family, help, unit string) error {
+func (r *resolver) appendMetadata(b *ingesterapi.Batch, typ int32, family, help, unit string) error {
 	if family == "" || len(family) > maxHelp {
 		r.d.metrics.dropped.WithLabelValues("metadata").Inc()
 		return nil
@@ -127,5 +127,3 @@ func familyOf(name string, typ int32) string {
 // truncateUTF8 returns at most the first n bytes of s. It removes invalid UTF-8, including a
 // character that the truncation splits.
 func truncateUTF8(s string, n int) string { return strings.ToValidUTF8(s[:min(n, len(s))], "") }
-
-func (r *request) text(s remotewrite.Span) string { return string(r.Buf[s.From:s.To]) }

@@ -52,9 +52,9 @@ type relabelState struct {
 
 // relabel applies the rules to the labels of a series. It overwrites ls. The result is neither sorted nor
 // validated. An error means that the request is too expensive.
-func (r *request) relabel(ls []labels.Label, limits labelLimits) (preparedSeries, error) {
-	s := &r.relabeling
-	if len(r.rules.relabeling) == 0 {
+func (lb *labeler) relabel(ls []labels.Label, limits labelLimits) (preparedSeries, error) {
+	s := &lb.relabeling
+	if len(lb.rules.relabeling) == 0 {
 		return preparedSeries{labels: ls}, nil
 	}
 	bytes := 0
@@ -64,7 +64,7 @@ func (r *request) relabel(ls []labels.Label, limits labelLimits) (preparedSeries
 	if p := checkRelabelInput(len(ls), bytes, limits); p != nil {
 		return preparedSeries{invalid: p}, nil
 	}
-	if err := r.chargeRelabeling(bytes); err != nil {
+	if err := lb.chargeRelabeling(bytes); err != nil {
 		return preparedSeries{}, err
 	}
 	ls, p := sortPairs(ls, labelLimits{})
@@ -78,16 +78,16 @@ func (r *request) relabel(ls []labels.Label, limits labelLimits) (preparedSeries
 	}
 	b := s.builder
 	b.Reset(received)
-	b.Set(tenantLabel, r.tenant.id)
-	for _, rule := range r.rules.relabeling {
-		if err := r.chargeRelabeling(excessInputBytes(rule, b)); err != nil {
+	b.Set(tenantLabel, lb.tenant.id)
+	for _, rule := range lb.rules.relabeling {
+		if err := lb.chargeRelabeling(excessInputBytes(rule, b)); err != nil {
 			return preparedSeries{}, err
 		}
 		if !relabel.ProcessBuilder(b, rule) {
 			return preparedSeries{dropped: true}, nil
 		}
 	}
-	if !r.changesLabels() { // findMerges would not notice the removal of a received tenantLabel.
+	if !lb.changesLabels() { // findMerges would not notice the removal of a received tenantLabel.
 		return preparedSeries{labels: ls}, nil
 	}
 	b.Del(tenantLabel)
@@ -105,8 +105,8 @@ func (r *request) relabel(ls []labels.Label, limits labelLimits) (preparedSeries
 }
 
 // changesLabels reports whether a relabeling rule does more than keep or drop series.
-func (r *request) changesLabels() bool {
-	return slices.ContainsFunc(r.rules.relabeling, func(rule *relabel.Config) bool { return !tenant.IsFilter(rule) })
+func (lb *labeler) changesLabels() bool {
+	return slices.ContainsFunc(lb.rules.relabeling, func(rule *relabel.Config) bool { return !tenant.IsFilter(rule) })
 }
 
 // checkRelabelInput limits the number of labels and their total bytes before relabeling.
@@ -137,11 +137,11 @@ func excessInputBytes(rule *relabel.Config, b *labels.Builder) int {
 }
 
 // chargeRelabeling counts n bytes toward the size of the request, and thereby toward the rate limit.
-func (r *request) chargeRelabeling(n int) error {
-	if r.relabeling.readBytes += n; r.relabeling.readBytes > r.maxBytes {
-		return r.tooLarge(fmt.Sprintf("relabeling reads at least %d bytes", r.relabeling.readBytes))
+func (lb *labeler) chargeRelabeling(n int) error {
+	if lb.relabeling.readBytes += n; lb.relabeling.readBytes > lb.maxBytes {
+		return lb.tooLarge(fmt.Sprintf("relabeling reads at least %d bytes", lb.relabeling.readBytes))
 	}
-	if limit := baseReadBytes + readsPerBodyByte*max(r.decodedBytes, len(r.Buf)); r.relabeling.readBytes > limit {
+	if limit := baseReadBytes + readsPerBodyByte*max(lb.decodedBytes, len(lb.Buf)); lb.relabeling.readBytes > limit {
 		return errkind.New(errkind.TooLarge, "request too large: relabeling reads more than %d bytes of long labels; "+
 			"send fewer series per request, or shorten the labels that metric_relabel_configs reads", limit)
 	}
@@ -151,17 +151,17 @@ func (r *request) chargeRelabeling(n int) error {
 // Stored returns the labels of a series after relabeling, and false if the tenant's limits drop the series on
 // purpose. It returns lset for a series that is dropped or invalid. It must not be called after Convert returns.
 func (in Input) Stored(lset labels.Labels) (_ labels.Labels, stored bool, _ error) {
-	r := in.request
-	if r == nil || len(r.rules.relabeling) == 0 && r.rules.drop == nil {
+	lb := in.labeler
+	if lb == nil || len(lb.rules.relabeling) == 0 && lb.rules.drop == nil {
 		return lset, true, nil
 	}
-	ls := r.labels[:0]
+	ls := lb.parsed[:0]
 	lset.Range(func(l labels.Label) { ls = append(ls, l) })
-	r.labels = ls[:0]
+	lb.parsed = ls[:0]
 
-	s, err := r.prepareLabels(ls, r.labelLimits())
+	s, err := lb.prepareLabels(ls, lb.labelLimits())
 	if err != nil || s.dropped || s.invalid != nil {
 		return lset, !s.dropped, err
 	}
-	return labels.New(s.labels...), true, r.canceled()
+	return labels.New(s.labels...), true, lb.canceled()
 }

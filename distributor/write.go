@@ -2,16 +2,11 @@ package distributor
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"slices"
 	"strings"
-	"time"
 
 	"github.com/duramendb/duramen/distributor/remotewrite"
-	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/internal/tracing"
 )
 
 // Counts holds the numbers of float samples, histogram samples and exemplars.
@@ -126,122 +121,4 @@ func (d *Distributor) writeAs(
 	})
 	r.recordResult(format, &v, err)
 	return v, err
-}
-
-// recordResult updates the metrics and the tenant's rejection log for a finished request.
-func (r *request) recordResult(format string, v *WriteResult, err error) {
-	result := "ok"
-	switch {
-	case r.ha.standby:
-		result = "ha_standby"
-	case err != nil:
-		result = errkind.Of(err).String()
-		if r.tenant != nil && errkind.Of(err) == errkind.Limited && !r.fromRules {
-			r.d.recordRateLimited(r.tenant, v.Sent.Samples(), err)
-		}
-	case len(v.Rejected) > 0:
-		result = "rejected"
-		rejected := v.Rejected
-		// The results of a repeated evaluation are not lost samples. Only the ruler can recognize
-		// repetitions, so it counts the remaining superseded results itself.
-		if r.fromRules {
-			rejected = slices.DeleteFunc(slices.Clone(rejected), Rejection.Superseded)
-		}
-		r.d.recordDiscarded(r.tenant, rejected)
-	}
-	if err == nil || v.Stored.Samples() > 0 { // The retry of a stored sample may not repeat its warning.
-		r.d.recordWarnings(r.tenant, v.Warnings)
-	}
-	r.d.metrics.requests.WithLabelValues(format, result).Inc()
-}
-
-// write decodes a request by calling decode, then validates and pushes it. Remote write and
-// in-process writes share this method.
-//
-// write is on the hot path. If all series are cached, it neither allocates memory nor parses
-// labels.
-func (r *request) write(ctx context.Context, decode func() error) (WriteResult, error) {
-	ctx, span := tracing.Start(ctx, "distributor.push")
-	r.ctx = ctx
-	now := r.d.now()
-	r.rules = seriesRules{r.limits.MetricRelabelConfigs, r.limits.DropSeries}
-	if r.fromRules {
-		// Rule results derive from relabeled series. Dropping {env="dev"} would also remove the state of alerts.
-		r.rules = seriesRules{}
-	}
-	err := decode()
-	if err == nil {
-		write := r.d.writes.Begin()
-		err = r.push(ctx, now)
-		if r.ha.standby || errors.Is(err, ingesterapi.ErrDeferred) { // Neither is a fault of the write path.
-			write.Pause()
-		} else {
-			write.End(r.tenant.id, err)
-		}
-	}
-	r.d.metrics.seconds.Observe((r.d.now().Sub(now) - r.ha.waited).Seconds())
-	r.endSpan(span, err)
-
-	v := WriteResult{
-		Sent: r.sent, Stored: r.stored, Deduplicated: r.deduplicated, Dropped: r.listed,
-		Rejected: slices.Clone(r.rejected), RejectedSeries: r.rejectedSeries, Warnings: r.Warnings,
-		BadReference: r.badReference,
-	}
-	if err == nil && r.bareExemplars && r.limits.MaxExemplarsPerUser > 0 {
-		v.DroppedExemplars = r.stored.Exemplars+r.unconfirmedExemplars < len(r.Batch.Exemplars)
-	}
-	return v, err
-}
-
-// push applies the rate limit to a decoded request, validates it, and sends it to the ingesters. It
-// counts the samples in r.stored and r.rejected. After an error, these counts omit the samples
-// whose outcome is unknown.
-func (r *request) push(ctx context.Context, now time.Time) error {
-	r.sent = Counts{len(r.Batch.Floats), len(r.Batch.Histograms), len(r.Exemplars)}
-	for _, s := range r.Skipped {
-		r.sent.Floats += s.Samples
-		r.rejected.add(s.Reason, s.Samples, func() string { return s.Example })
-		r.hasFutureSamples = r.hasFutureSamples || s.Reason == ingesterapi.ReasonTooFarInFuture
-	}
-	r.tenant.received.Add(float64(r.sent.Samples()))
-
-	if err := r.takeRate(now, r.sent.Samples()); err != nil {
-		return err
-	}
-	err := r.process(ctx, now)
-	r.chargeDropped(now, r.listed.Samples()+r.deduplicated.Samples())
-	if deferred := r.takeDeferred(); err == nil && deferred != nil {
-		// The stored samples stay charged. One new series per request would otherwise lift the rate limit.
-		unstored := r.chargedSamples() - r.stored.Samples()
-		r.rate().refund(unstored)
-		r.chargeDropped(now, unstored-r.deduplicated.Samples())
-		return deferred
-	}
-	if err == nil {
-		err = r.checkFuture(now)
-	}
-	if err != nil && errkind.Of(err).Retry() {
-		r.rate().refund(r.chargedSamples())
-		return err
-	}
-
-	if n := r.listed.Samples(); n > 0 {
-		r.d.metrics.listed.WithLabelValues(r.tenant.id).Add(float64(n))
-	}
-	if n := r.deduplicated.Samples(); n > 0 {
-		r.rate().refund(n)
-		r.d.metrics.deduplicated.WithLabelValues(r.tenant.id).Add(float64(n))
-	}
-	return err
-}
-
-// takeDeferred removes the deferred samples from r.rejected. If there are any, it returns a retryable error.
-func (r *request) takeDeferred() error {
-	for i, f := range r.rejected {
-		if f.Reason == ingesterapi.ReasonDeferred {
-			r.rejected = slices.Delete(r.rejected, i, i+1)
-			return ingesterapi.DeferredError(fmt.Sprintf("%d samples, for example %s", f.Samples, f.Example))
-		}
-	}
-	return nil
 }

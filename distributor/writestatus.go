@@ -14,12 +14,12 @@ import (
 // because clients cancel requests that time out. Errors that the client caused are ignored, such as
 // invalid data, an exceeded rate limit or an incomplete body.
 func (r *request) recordWriteStatus(began time.Time, err error) {
-	if r.tenant == nil || r.uploadFailed || r.ha.standby {
+	if r.tenant == nil || r.uploadFailed || r.dedup.standby {
 		return
 	}
 	now := r.d.now()
 	switch kind := errkind.Of(err); {
-	case err == nil && r.stored.Samples() == 0:
+	case err == nil && r.tally.stored.Samples() == 0:
 		// A request without stored samples does not show that writes work. For example, Prometheus
 		// sends metadata every minute, and metadata needs no quorum.
 	case err == nil:
@@ -28,17 +28,6 @@ func (r *request) recordWriteStatus(began time.Time, err error) {
 	case kind == errkind.Canceled || kind.HTTPStatus() >= http.StatusInternalServerError:
 		r.tenant.writeStatus.Failed(began, now)
 	}
-}
-
-// newestTimestamp returns the newest sample timestamp of the request, or 0 if it has no samples.
-func (r *request) newestTimestamp() (newest int64) {
-	for i := range r.Batch.Floats {
-		newest = max(newest, r.Batch.Floats[i].T)
-	}
-	for i := range r.Batch.Histograms {
-		newest = max(newest, r.Batch.Histograms[i].T)
-	}
-	return newest
 }
 
 // ObserveReady records that this distributor is currently ready to receive writes, so that
