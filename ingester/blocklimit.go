@@ -208,10 +208,3 @@ func (a *appender) beginBackfillCompaction(upTo int64) (succeeded func()) {
 		a.tenant.ing.oldBlocks.set(a.inst, oldBlocks{a.inst.countOldBlocks(), len(a.backfill.pending)})
 	}
 }
-
-// logBlockLimit logs a write that the limit on local blocks has rejected, at most once per minute.
-func (t *tenantDB) logBlockLimit(err error) {
-	t.blockLimitLog.Do(func() {
-		t.ing.log.Warn("write of old samples rejected by the local block limit", "tenant", t.id, "err", err)
-	})
-}

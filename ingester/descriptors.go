@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/oklog/ulid/v2"
-	"golang.org/x/time/rate"
 
 	"github.com/duramendb/duramen/ingester/activeseries"
 	"github.com/duramendb/duramen/ingester/recovery"
@@ -54,8 +53,6 @@ type descriptorBudget struct {
 	limit  int
 	used   int
 	claims []*descriptorClaim // in the order of opening
-
-	waitLog rate.Sometimes
 }
 
 // descriptorClaim is the part of the budget that one tenant holds while its TSDB is not closed.

@@ -12,6 +12,11 @@ import (
 // and warns when it falls below that value plus this margin.
 const lowSpaceFraction = 0.05
 
+// raise reports an incident of a tenant. See health.Events.Raise.
+func (i *Ingester) raise(event health.Event, tenantID string, samples int, cause string) {
+	i.events.Raise(i.log, i.now(), health.Incident{Event: event, Tenant: tenantID}, samples, cause)
+}
+
 // CheckSpace is the health check of the data volume. It fails while writes are rejected for lack of
 // space, and warns shortly before.
 func (i *Ingester) CheckSpace() error {

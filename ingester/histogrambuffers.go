@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/ingester/serieslimit"
-	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 const (
@@ -134,21 +133,4 @@ func (c *headCompactor) reliefEnd(now time.Time) (end int64, due bool) {
 	default:
 		return math.MinInt64, due
 	}
-}
-
-// recordDeferred counts the deferred samples of a push, and logs them at most once per minute.
-func (t *tenantDB) recordDeferred(r *ingesterapi.PushResult) {
-	samples, cause := 0, ""
-	for i := range r.Rejected {
-		if f := &r.Rejected[i]; f.Reason == ingesterapi.ReasonDeferred {
-			samples, cause = samples+len(f.Samples), f.Detail
-		}
-	}
-	if samples == 0 {
-		return
-	}
-	t.ing.metrics.deferred.Add(float64(samples))
-	t.deferredLog.Do(func() {
-		t.ing.log.Warn("samples deferred for lack of memory", "tenant", t.id, "samples", samples, "err", cause)
-	})
 }

@@ -97,6 +97,7 @@ type Ingester struct {
 	readOnly atomic.Bool
 	pushing  atomic.Int64 // number of running pushes
 	writes   health.WriteTracker
+	events   health.Events
 
 	deletionWake chan struct{} // wakes tenantDeletionLoop before its next tick
 }
@@ -131,8 +132,8 @@ func New(
 		i.free.space = opts.VolumeSpace
 	}
 
-	i.descriptors.now, i.descriptors.limit, i.descriptors.waitLog.Interval = now, fsutil.TSDBDescriptors(), time.Minute
-	i.memory.ing, i.memory.rejectionLog.Interval = i, time.Minute
+	i.descriptors.now, i.descriptors.limit = now, fsutil.TSDBDescriptors()
+	i.memory.ing = i
 	i.setUnavailable(errStarting)
 	i.tenants, i.maintenance = newTenantSet(i), newMaintenance(i, bkt, reg)
 	i.wal = wal.NewSyncer(wal.SyncerOptions{

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/tracing"
 )
@@ -65,7 +66,8 @@ func (i *Ingester) push(
 
 	t, err := i.tenants.getOrCreate(tenantID)
 	if errors.Is(err, errTenantLimit) {
-		i.tenants.recordRejected(tenantID)
+		i.metrics.tenantLimitRejections.Inc()
+		i.raise(health.TenantLimited, tenantID, 0, err.Error())
 	}
 	if err != nil {
 		return err
@@ -83,7 +85,7 @@ func (i *Ingester) push(
 		err = i.pushTo(ctx, t, b, r)
 	}
 	if errors.Is(err, errBlockLimit) {
-		t.logBlockLimit(err)
+		i.raise(health.BlockLimited, tenantID, 0, err.Error())
 	}
 	if err != nil {
 		return err
@@ -94,9 +96,9 @@ func (i *Ingester) push(
 		rate = &t.ruleRate
 	}
 	rate.Add(r.Floats+r.Histograms, i.now())
-	t.recordDeferred(r)
 	if len(r.Rejected) > 0 {
 		t.rejected.add(b, r.Rejected, i.now())
+		i.recordDeferred(tenantID, r)
 	}
 	i.metrics.observePush(b, r, i.limits.For(tenantID).StartTimestamps)
 	i.metrics.pushSeconds.Observe(time.Since(begin).Seconds())
@@ -139,6 +141,20 @@ func (i *Ingester) pushTo(ctx context.Context, t *tenantDB, b *ingesterapi.Batch
 	inst.compactor.notice()
 	inst.trackDescriptors()
 	return nil
+}
+
+// recordDeferred counts and reports the deferred samples of a push.
+func (i *Ingester) recordDeferred(tenantID string, r *ingesterapi.PushResult) {
+	samples, cause := 0, ""
+	for n := range r.Rejected {
+		if f := &r.Rejected[n]; f.Reason == ingesterapi.ReasonDeferred {
+			samples, cause = samples+len(f.Samples), f.Detail
+		}
+	}
+	if samples > 0 {
+		i.metrics.deferred.Add(float64(samples))
+		i.raise(health.SamplesDeferred, tenantID, samples, cause)
+	}
 }
 
 // observePush updates the metrics for a successful push. storesST is true if start timestamps are

@@ -13,6 +13,7 @@ import (
 	"github.com/prometheus/prometheus/tsdb"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
@@ -88,7 +89,7 @@ func (p *pusher) end() {
 
 	if t := p.appender.tenant; p.memoryErr != nil {
 		p.appender.shortOfMemoryAt.Store(t.ing.now().UnixMilli())
-		t.ing.memory.logRejection(t.id, p.memoryErr)
+		t.ing.raise(health.SeriesLackMemory, t.id, 0, p.memoryErr.Error())
 	}
 	p.ctx, p.b, p.r, p.outcomes, p.memoryErr = nil, nil, nil, nil, nil
 	if p.queued, p.ooo = p.queued[:0], p.ooo[:0]; cap(p.queued)+cap(p.ooo) > maxPooledSamples {

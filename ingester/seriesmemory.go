@@ -6,8 +6,6 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/time/rate"
-
 	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -24,8 +22,6 @@ type seriesMemory struct {
 	share      int64
 	pressure   memory.Pressure // at computedAt
 	computedAt time.Time
-
-	rejectionLog rate.Sometimes
 }
 
 // Share implements serieslimit.Memory. The system tenant is exempt, because the alert about the shortage needs new
@@ -74,10 +70,3 @@ func (s *seriesMemory) Allocated(bytes int64) {
 
 // SampleBudget implements serieslimit.Memory.
 func (s *seriesMemory) SampleBudget() int64 { return s.ing.opts.SeriesBudget.Reserved }
-
-// logRejection logs, at most once per minute, that a tenant has lost samples for lack of memory.
-func (s *seriesMemory) logRejection(tenantID string, err error) {
-	s.rejectionLog.Do(func() {
-		s.ing.log.Warn("new series rejected for lack of memory", "tenant", tenantID, "err", err)
-	})
-}

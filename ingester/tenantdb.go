@@ -8,12 +8,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/time/rate"
-
 	"github.com/duramendb/duramen/ingester/deletions"
 	"github.com/duramendb/duramen/ingester/metadata"
 	"github.com/duramendb/duramen/ingester/shipper"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/perminute"
 	"github.com/duramendb/duramen/internal/tracing"
@@ -81,8 +80,6 @@ type tenantDB struct {
 	// is set when the idle TSDB closes, and cleared by the next write. A read that reopens the TSDB does
 	// not clear it. Only tenantSet.setEmpty may change it.
 	empty atomic.Pointer[ingesterapi.Coverage]
-	// blockLimitLog throttles logBlockLimit, and deferredLog throttles recordDeferred.
-	blockLimitLog, deferredLog rate.Sometimes
 
 	mu       sync.Mutex
 	changed  chan struct{} // closed when the fields below change; nil without waiters
@@ -214,9 +211,7 @@ func (t *tenantDB) endTransition(s tenantState, inst *tsdbInstance, err error) {
 // tenantOpening to tenantOpen, or to tenantClosed on failure.
 func (t *tenantDB) open(ctx context.Context) {
 	if err := t.ing.descriptors.claim(&t.descriptors); err != nil {
-		t.ing.descriptors.waitLog.Do(func() {
-			t.ing.log.Warn("tenant must wait for its TSDB", "tenant", t.id, "err", err)
-		})
+		t.ing.raise(health.TenantWaits, t.id, 0, err.Error())
 		if t.shippedUpTo.Load() != everythingShipped {
 			t.reopenAt.Store(t.ing.now().Add(guestTurn).UnixMilli())
 		}

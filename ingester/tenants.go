@@ -16,7 +16,6 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
-	"golang.org/x/time/rate"
 
 	"github.com/duramendb/duramen/ingester/metadata"
 	"github.com/duramendb/duramen/tenant"
@@ -41,8 +40,6 @@ type tenantSet struct {
 	// tenants at once.
 	replays chan struct{}
 
-	rejectionLog rate.Sometimes // throttles the log of recordRejected
-
 	// toRefresh and refreshFailing are used only by prepareInventoryRefresh.
 	toRefresh      []*tenantDB
 	refreshFailing bool
@@ -60,7 +57,6 @@ func newTenantSet(ing *Ingester) *tenantSet {
 	ctx, cancel := context.WithCancel(context.Background())
 	return &tenantSet{
 		ing: ing, ctx: ctx, cancel: cancel, byID: map[string]*tenantDB{}, replays: make(chan struct{}, openConcurrency),
-		rejectionLog: rate.Sometimes{Interval: time.Minute},
 	}
 }
 
@@ -98,15 +94,6 @@ func (s *tenantSet) getOrCreate(id string) (*tenantDB, error) {
 	return s.addLocked(id), nil
 }
 
-// recordRejected counts and logs a write that was rejected because of Config.MaxTenants.
-func (s *tenantSet) recordRejected(id string) {
-	s.ing.metrics.tenantLimitRejections.Inc()
-	s.rejectionLog.Do(func() {
-		s.ing.log.Warn("write for a new tenant rejected by the tenant limit", "tenant", id,
-			"max_tenants", s.ing.cfg.MaxTenants)
-	})
-}
-
 func (s *tenantSet) count() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -115,7 +102,6 @@ func (s *tenantSet) count() int {
 
 func (s *tenantSet) addLocked(id string) *tenantDB {
 	t := &tenantDB{id: id, dir: filepath.Join(s.ing.opts.Dir, id), ing: s.ing}
-	t.blockLimitLog.Interval, t.deferredLog.Interval = time.Minute, time.Minute
 	t.descriptors.tenant = t
 	t.metadata = metadata.NewFamilies(s.ing.opts.Accounts, id)
 	t.inventory.path = filepath.Join(s.ing.opts.InventoryDir, id+inventorySuffix)

@@ -20,12 +20,21 @@ const (
 	RetryUnverified
 	WriteAltered
 	ResourceShortened
+	BlockLimited
+	SamplesDeferred
+	SeriesLackMemory
+	TenantLimited
+	TenantWaits
 )
 
 // eventDefinition derives the health check, the log line and the tenant's data health of an Event.
 type eventDefinition struct {
 	lasts   time.Duration
 	message string // of the log line
+	// isError is true if the example is the text of an error. It is then logged as "err".
+	isError bool
+	// anyTenant merges the incidents of all tenants, because one cause can affect any number of them.
+	anyTenant bool
 	// condition is the name of the check that warns with summary, or "".
 	condition, summary string
 	// problem is the tenant.ProblemKind in the tenant's data health, or "".
@@ -60,6 +69,20 @@ var events = [...]eventDefinition{
 	WriteAltered: {lasts: 15 * time.Minute, message: writeWarning, problem: "write_warnings"},
 	// This is no problem, because no sample is lost and Java clients cause it with every request.
 	ResourceShortened: {lasts: eventLogInterval, message: writeWarning},
+
+	// The events of ingesters are only logged. The client gets the cause in its response.
+	BlockLimited: {
+		lasts: eventLogInterval, message: "write of old samples rejected by the local block limit", isError: true,
+	},
+	SamplesDeferred: {lasts: eventLogInterval, message: "samples deferred for lack of memory", isError: true},
+	SeriesLackMemory: {
+		lasts: eventLogInterval, message: "new series rejected for lack of memory", isError: true, anyTenant: true,
+	},
+	TenantLimited: {
+		lasts: eventLogInterval, message: "write for a new tenant rejected by the tenant limit", isError: true,
+		anyTenant: true,
+	},
+	TenantWaits: {lasts: eventLogInterval, message: "tenant must wait for its TSDB", isError: true, anyTenant: true},
 }
 
 // eventLogInterval is the minimum time between log lines for one Incident.
@@ -86,13 +109,19 @@ type occurrences struct {
 type Events struct {
 	mu      sync.Mutex
 	current map[Incident]occurrences
+	sweptAt time.Time
 }
 
 // Raise records an occurrence that has affected a number of samples, which is 0 if it is unknown. It logs each
 // incident at most once per minute.
 func (e *Events) Raise(log *slog.Logger, now time.Time, i Incident, samples int, example string) {
+	definition, key := &events[i.Event], i
+	if definition.anyTenant {
+		key.Tenant = ""
+	}
+
 	e.mu.Lock()
-	o := e.current[i]
+	o := e.current[key]
 	o.last, o.unlogged = now, o.unlogged+samples
 	samples, due := o.unlogged, now.Sub(o.logged) >= eventLogInterval
 	if due {
@@ -101,7 +130,10 @@ func (e *Events) Raise(log *slog.Logger, now time.Time, i Incident, samples int,
 	if e.current == nil {
 		e.current = map[Incident]occurrences{}
 	}
-	e.current[i] = o
+	e.current[key] = o
+	if now.Sub(e.sweptAt) >= eventLogInterval { // A component without checks never calls Current.
+		e.sweep(now)
+	}
 	e.mu.Unlock()
 
 	if !due {
@@ -114,19 +146,30 @@ func (e *Events) Raise(log *slog.Logger, now time.Time, i Incident, samples int,
 	if samples > 0 {
 		log = log.With("samples", samples)
 	}
-	log.Warn(events[i.Event].message, "example", example) //nolint:sloglint // The messages are constants.
+	if definition.isError {
+		log = log.With("err", example)
+	} else {
+		log = log.With("example", example)
+	}
+	log.Warn(definition.message) //nolint:sloglint // The messages are constants.
 }
 
 // Current returns the current incidents, each with its last logged example. It forgets the others.
 func (e *Events) Current(now time.Time) map[Incident]string {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	maps.DeleteFunc(e.current, func(i Incident, o occurrences) bool { return now.Sub(o.last) >= events[i.Event].lasts })
+	e.sweep(now)
 	examples := make(map[Incident]string, len(e.current))
 	for i, o := range e.current {
 		examples[i] = o.example
 	}
 	return examples
+}
+
+// sweep forgets the incidents that have ended. The caller must hold e.mu.
+func (e *Events) sweep(now time.Time) {
+	e.sweptAt = now
+	maps.DeleteFunc(e.current, func(i Incident, o occurrences) bool { return now.Sub(o.last) >= events[i.Event].lasts })
 }
 
 // Check returns a warning while an event of the condition is current. It names no tenant, because every tenant can

@@ -17,7 +17,13 @@ func TestEventsHideTenantsAndExpire(t *testing.T) {
 		for _, id := range []string{"secret-a", "secret-b", "secret-a"} {
 			e.Raise(log, now, Incident{Event: Event(event), Tenant: id}, 1, "example of "+id)
 		}
-		require.Equal(t, 2, strings.Count(out.String(), definition.message))
+		lines := 2
+		if definition.anyTenant {
+			lines = 1
+		}
+		require.Equal(t, lines, strings.Count(out.String(), definition.message))
+		require.Contains(t, out.String(), "tenant=secret-a")
+		require.Contains(t, out.String(), "example of secret-a")
 		require.NoError(t, e.Check("writes", now))
 
 		if definition.condition != "" {
@@ -29,4 +35,12 @@ func TestEventsHideTenantsAndExpire(t *testing.T) {
 		}
 		require.Empty(t, e.Current(now.Add(definition.lasts)))
 	}
+}
+
+func TestRaiseForgetsEndedIncidents(t *testing.T) {
+	var e Events
+	log, now := slog.New(slog.DiscardHandler), time.Unix(1_900_000_000, 0)
+	e.Raise(log, now, Incident{Event: SamplesDeferred, Tenant: "a"}, 1, "")
+	e.Raise(log, now.Add(time.Hour), Incident{Event: SamplesDeferred, Tenant: "b"}, 1, "")
+	require.Len(t, e.current, 1)
 }
