@@ -41,11 +41,8 @@ type appender struct {
 	newestRejected, shortOfMemoryAt atomic.Int64
 	// oooPending is set if samples were appended out of order since the last out-of-order
 	// compaction.
-	oooPending   atomic.Bool
-	storedCounts storedCounts
-	// manifestRead and checkedDeletion keep learnDeletionsBefore from repeating its bucket requests.
-	manifestRead       atomic.Bool
-	checkedDeletion    atomic.Int64
+	oooPending         atomic.Bool
+	storedCounts       storedCounts
 	streamFilesFailing atomic.Bool // see CheckStreamFiles
 
 	// mu is held from AppenderV2 until Commit, and guards the fields below. With two concurrent
@@ -99,7 +96,7 @@ func (a *appender) open(ctx context.Context, inst *tsdbInstance, opened *recover
 	if a.counters, err = tsdbmetrics.New(opened.Registry); err != nil {
 		return err
 	}
-	return errors.Join(a.limiter.Start(ctx, head), a.openExemplarBuffer(ctx, opened.MaxExemplars))
+	return errors.Join(a.limiter.Start(ctx, head), a.exemplars.open(ctx, a.tenant, a.db, opened.MaxExemplars))
 }
 
 // close releases the memory that the appender has charged to its tenant.
@@ -128,17 +125,18 @@ func (a *appender) append(ctx context.Context, b *ingesterapi.Batch, r *ingester
 		return errkind.Wrap(errkind.Unavailable, err)
 	}
 	deletions := a.tenant.deletions.State()
-	if err := a.admitCorrections(ctx, b, deletions); err != nil {
+	if err := a.inst.corrections.admit(ctx, b, deletions); err != nil {
 		return err
 	}
 	if err := a.admitBackfill(b); err != nil {
 		return err
 	}
 	if !a.logsRecorded {
-		if err := a.recordLogs(); err != nil {
+		if err := a.tenant.inventory.recordLogs(a.inst); err != nil {
 			return a.fail(
 				fmt.Errorf("failed to save the list of WAL segments, which is used to detect lost files: %w", err))
 		}
+		a.logsRecorded = true
 	}
 
 	p := &a.push
@@ -230,7 +228,7 @@ func (a *appender) applyLimits() error {
 	if limits.Epoch == a.limitsEpoch {
 		return nil
 	}
-	a.reserveExemplars(0)
+	a.exemplars.reserve(0)
 
 	release := a.inst.compactor.tryExclude()
 	if release == nil {
@@ -291,4 +289,18 @@ func (a *appender) countSeries(ctx context.Context, req activeseries.Request) (a
 // hasFullChunks reports whether the head may have chunks to write to a head chunk file.
 func (a *appender) hasFullChunks() bool {
 	return a.oooPending.Load() || a.counters.HeadChunks() > int64(a.db.Head().NumSeries())
+}
+
+// recordFlush records that the tenant's WAL is no longer needed, so that an operator can delete the
+// WAL without the ingester reporting data loss. The record survives a crash. recordFlush does
+// nothing unless all samples have been flushed to blocks.
+func (a *appender) recordFlush() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	r, _ := newInventoryRecord(a.inst, a.tenant.inventory.current())
+	if r.OldestInMemory != everythingShipped || a.broken != nil {
+		return
+	}
+	a.logsRecorded = false
+	a.tenant.inventory.logRefreshFailure(a.tenant.inventory.store(a.inst, r))
 }

@@ -30,12 +30,12 @@ const cancelCheckInterval = 4096
 //
 // It returns a retryable error (errkind.Unavailable) while the ingester is starting, stopping or
 // reopening the tenant's TSDB.
-func (i *Ingester) Cardinality(
+func (rp *reporter) Cardinality(
 	ctx context.Context, tenantID string, names []string, limit int, matchers ...*labels.Matcher,
 ) (
 	out ingesterapi.Cardinality, err error,
 ) {
-	inst, err := i.acquireForRead(ctx, tenantID)
+	inst, err := rp.tenants.acquireForRead(ctx, tenantID)
 	if err != nil || inst == nil {
 		return out, err
 	}

@@ -12,7 +12,6 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunks"
 
 	"github.com/duramendb/duramen/ingester/origins"
-	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
@@ -43,17 +42,6 @@ func (a *appender) reportStreamFiles() {
 	if failedBefore := a.streamFilesFailing.Swap(err != nil); err != nil && !failedBefore {
 		a.tenant.ing.log.Error("accessing the stream files failed", "tenant", a.tenant.id, "err", err)
 	}
-}
-
-// CheckStreamFiles is the health check that warns if the streams of a tenant's series cannot be read or saved.
-func (i *Ingester) CheckStreamFiles() error {
-	for inst := range i.tenants.openInstances() {
-		if inst.appender.streamFilesFailing.Load() {
-			return health.AsWarning(errors.New("accessing the stream files failed, so streams can merge without a " +
-				"warning after a restart; the log has the cause"))
-		}
-	}
-	return nil
 }
 
 // prepareOrigins runs before the first append. It adds the converted series of the head to the history.

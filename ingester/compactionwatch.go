@@ -103,7 +103,7 @@ func (c *headCompactor) watch(slot *compactionSlot) (stop func()) {
 				p.blockedSince.Store(nil)
 			}
 			if now.Sub(start) >= ing.maxReadOverlap {
-				c.inst.cancelReads(ing.maxReadOverlap, "head compaction")
+				c.inst.reads.cancel(ing.maxReadOverlap, "head compaction")
 			}
 			if p.blocked() || p.stuck() {
 				logStuck()

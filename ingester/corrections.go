@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/oklog/ulid/v2"
@@ -70,62 +71,72 @@ func (t *tenantDB) openDeletions() error {
 	return nil
 }
 
-// learnDeletionsBefore finds the deletions that may cover samples of b. It reads the bucket only if this ingester
+// corrections orders the series deletions and the samples of one open TSDB. It is safe for concurrent use.
+type corrections struct {
+	inst   *tsdbInstance
+	tenant *tenantDB
+
+	// manifestRead and checkedDeletion keep learnBefore from repeating its bucket requests.
+	manifestRead    atomic.Bool
+	checkedDeletion atomic.Int64
+}
+
+// learnBefore finds the deletions that may cover samples of b. It reads the bucket only if this ingester
 // may have missed a call of LearnDeletions.
-func (a *appender) learnDeletionsBefore(ctx context.Context, b *ingesterapi.Batch) error {
-	t, ing := a.tenant, a.tenant.ing
-	if !a.manifestRead.Load() && b.HasSampleUpTo(ing.now().Add(-lateSampleAge).UnixMilli()) {
+func (c *corrections) learnBefore(ctx context.Context, b *ingesterapi.Batch) error {
+	t, ing := c.tenant, c.tenant.ing
+	if !c.manifestRead.Load() && b.HasSampleUpTo(ing.now().Add(-lateSampleAge).UnixMilli()) {
 		wait, cancel := context.WithTimeout(ctx, manifestWait)
 		_, _ = ing.catalog.Current(wait, t.id) // After a failure, the stored deletions and the other replicas remain.
 		cancel()
-		a.manifestRead.Store(ctx.Err() == nil)
+		c.manifestRead.Store(ctx.Err() == nil)
 	}
 	if err := t.deletions.Learn(ing.catalog.Summary(t.id)); err != nil {
 		return unavailable(err, time.Second)
 	}
 
-	known := max(t.deletions.State().Newest.CreatedAt, a.checkedDeletion.Load())
+	known := max(t.deletions.State().Newest.CreatedAt, c.checkedDeletion.Load())
 	if b.LastDeletion <= known || !b.HasSampleUpTo(b.LastDeletion) {
 		return nil
 	}
 	if err := ing.LearnDeletions(ctx, t.id); err != nil {
 		return unavailable(fmt.Errorf("another replica reports a series deletion: %w", err), time.Second)
 	}
-	a.checkedDeletion.Store(b.LastDeletion) // The deletion may have been canceled.
+	c.checkedDeletion.Store(b.LastDeletion) // The deletion may have been canceled.
 	return nil
 }
 
-// admitCorrections advances the cursor of the head if a deletion would otherwise hide a sample of b. If deleted
+// admit advances the cursor of the head if a deletion would otherwise hide a sample of b. If deleted
 // samples prevent that, it starts to seal the TSDB and returns errDeletedSamples. The caller must hold appender.mu.
-func (a *appender) admitCorrections(ctx context.Context, b *ingesterapi.Batch, s *deletions.State) error {
+func (c *corrections) admit(ctx context.Context, b *ingesterapi.Batch, s *deletions.State) error {
 	pending, until := s.Pending()
 	if pending.Empty() || !b.HasSampleUpTo(until) {
 		return nil
 	}
-	if covered, err := a.hasCorrection(ctx, b, pending); err != nil || !covered {
+	if covered, err := c.covers(ctx, b, pending); err != nil || !covered {
 		return err
 	}
 
-	if !a.tenant.sealing.Load() {
-		held, err := a.inst.holdsDeletedSamples(ctx, s)
+	if !c.tenant.sealing.Load() {
+		held, err := c.holdsDeletedSamples(ctx, s)
 		if err != nil {
 			return errkind.Wrap(errkind.Unavailable, err)
 		}
 		if !held {
-			return errkind.Transient(a.tenant.deletions.Advance(s))
+			return errkind.Transient(c.tenant.deletions.Advance(s))
 		}
-		if n, limit := len(a.db.Blocks()), a.tenant.ing.blockLimit; n >= limit {
+		if n, limit := len(c.inst.db.Blocks()), c.tenant.ing.blockLimit; n >= limit {
 			return unavailable(fmt.Errorf("%w: a write into a deleted time range needs a new block, but the tenant "+
 				"has %d of %d; import the samples instead", errBlockLimit, n, limit), blockLimitRetry)
 		}
-		a.inst.beginSeal()
+		c.beginSeal()
 	}
 	return unavailable(errDeletedSamples, time.Second)
 }
 
-// hasCorrection reports whether the deletions cover a sample of b.
-func (a *appender) hasCorrection(ctx context.Context, b *ingesterapi.Batch, set *tombstone.Set) (bool, error) {
-	index, _ := a.db.Head().Index() // The index of a head cannot fail to open, and needs no Close.
+// covers reports whether the deletions cover a sample of b.
+func (c *corrections) covers(ctx context.Context, b *ingesterapi.Batch, set *tombstone.Set) (bool, error) {
+	index, _ := c.inst.db.Head().Index() // The index of a head cannot fail to open, and needs no Close.
 	var builder labels.ScratchBuilder
 	for n, s := range b.Series {
 		if err := ctx.Err(); err != nil { // Regular expressions can be slow.
@@ -133,7 +144,7 @@ func (a *appender) hasCorrection(ctx context.Context, b *ingesterapi.Batch, set 
 		}
 		lset := s.Labels
 		if s.Ref != 0 {
-			if b.TSDBEpoch != a.inst.tsdbEpoch || index.Series(storage.SeriesRef(s.Ref), &builder, nil) != nil {
+			if b.TSDBEpoch != c.inst.tsdbEpoch || index.Series(storage.SeriesRef(s.Ref), &builder, nil) != nil {
 				continue // The client must resend the series with its labels.
 			}
 			lset = builder.Labels()
@@ -153,7 +164,7 @@ func (a *appender) hasCorrection(ctx context.Context, b *ingesterapi.Batch, set 
 }
 
 // holdsDeletedSamples reports whether the head or an unsealed block has a chunk that a pending deletion overlaps.
-func (inst *tsdbInstance) holdsDeletedSamples(ctx context.Context, s *deletions.State) (bool, error) {
+func (c *corrections) holdsDeletedSamples(ctx context.Context, s *deletions.State) (bool, error) {
 	unsealed := func(_ context.Context, block ulid.ULID, set storage.ChunkSeriesSet) storage.ChunkSeriesSet {
 		if _, sealed := s.Sealed[block]; sealed {
 			return storage.EmptyChunkSeriesSet()
@@ -162,7 +173,7 @@ func (inst *tsdbInstance) holdsDeletedSamples(ctx context.Context, s *deletions.
 	}
 	pending, _ := s.Pending()
 	for d, matchers := range pending.Selectors() {
-		q, err := inst.queriers.Open(inst.db, d.MinTime, d.MaxTime, unsealed)
+		q, err := c.inst.queriers.Open(c.inst.db, d.MinTime, d.MaxTime, unsealed)
 		if err != nil {
 			return false, err
 		}
@@ -192,8 +203,8 @@ func hasChunkIn(set storage.ChunkSeriesSet, times tombstones.Interval) (bool, er
 
 // beginSeal moves all samples into sealed blocks in the background, and reopens the TSDB with an empty head.
 // All replicas do this at the same time, so most of the compaction runs while the TSDB still serves requests.
-func (inst *tsdbInstance) beginSeal() {
-	t := inst.tenant
+func (c *corrections) beginSeal() {
+	t, inst := c.tenant, c.inst
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.instance != inst || t.state != tenantOpen || t.stopped {
@@ -209,15 +220,15 @@ func (inst *tsdbInstance) beginSeal() {
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		t.handles--
-		t.sealing.Store(t.restart(inst, inst.closeAndSeal))
+		t.sealing.Store(t.restart(inst, c.closeAndSeal))
 		t.broadcast()
 	})
 }
 
 // closeAndSeal closes the TSDB. After an error or a crash, the blocks stay unsealed, and the next correction
 // starts another attempt.
-func (inst *tsdbInstance) closeAndSeal(ctx context.Context) error {
-	t := inst.tenant
+func (c *corrections) closeAndSeal(ctx context.Context) error {
+	t, inst := c.tenant, c.inst
 	_, err := inst.compactor.compact(ctx, inst.appender.maxTime.Load())
 	if err = errors.Join(err, inst.closeClean()); err != nil {
 		return err
@@ -238,18 +249,13 @@ func (inst *tsdbInstance) closeAndSeal(ctx context.Context) error {
 	return t.deletions.Seal(slices.Collect(maps.Keys(blocks)))
 }
 
-// awaitSeal waits until the TSDB is open again, or until ctx is done. The caller must hold mu.
-func (t *tenantDB) awaitSeal(ctx context.Context) error {
-	return t.await(ctx, func() bool { return !t.sealing.Load() || t.stopped })
-}
-
 // withoutDeleted returns the filter that applies the deletions of a query to each part of the TSDB, or nil if there
 // are none. The filter reads the cursors when the query selects series, which is after the querier has opened.
-func (inst *tsdbInstance) withoutDeleted(pinned ingesterapi.PinnedManifest) (tsdbquery.Filter, error) {
+func (c *corrections) withoutDeleted(pinned ingesterapi.PinnedManifest) (tsdbquery.Filter, error) {
 	if pinned.Deletions == "" {
 		return nil, nil
 	}
-	tracker := inst.tenant.deletions
+	tracker := c.tenant.deletions
 	all, err := tracker.Parse(pinned.Deletions)
 	return func(ctx context.Context, block ulid.ULID, set storage.ChunkSeriesSet) storage.ChunkSeriesSet {
 		return all.Only(tracker.State().CursorOf(block).Precedes).FilterChunks(ctx, set)

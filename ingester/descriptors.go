@@ -3,7 +3,6 @@ package ingester
 import (
 	"context"
 	"errors"
-	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -17,7 +16,6 @@ import (
 	"github.com/duramendb/duramen/ingester/recovery"
 	"github.com/duramendb/duramen/ingester/wal"
 	"github.com/duramendb/duramen/internal/fsutil"
-	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -252,14 +250,4 @@ func (i *Ingester) ReservedDescriptors() int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return min(b.limit, b.used+len(b.claims)*(grownDescriptors-logDescriptors))
-}
-
-// CheckDescriptors is the health check that warns if the open file limit cannot cover the growth of all tenants.
-func (i *Ingester) CheckDescriptors() error {
-	if guests := len(i.descriptors.guests(0)); guests > 0 {
-		return health.AsWarning(fmt.Errorf("the open file limit leaves no room for the growth of %d tenants, whose "+
-			"requests must then take turns; allow 40 open files (ulimit -n) and 60 memory maps (vm.max_map_count) per "+
-			"tenant", guests))
-	}
-	return nil
 }

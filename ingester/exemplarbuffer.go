@@ -23,6 +23,7 @@ const (
 //
 // The storage is resized directly, because DB.ApplyConfig must wait for a running head compaction.
 type exemplarBuffer struct {
+	tenant  *tenantDB
 	storage *tsdb.CircularExemplarStorage
 	charge  memaccount.Charge
 	// configured is the capacity in the options of the TSDB. If it is 0, the TSDB ignores exemplars. If it
@@ -32,10 +33,10 @@ type exemplarBuffer struct {
 	stored, capacity int
 }
 
-// openExemplarBuffer shrinks the storage of a newly opened TSDB to the replayed exemplars.
-func (a *appender) openExemplarBuffer(ctx context.Context, configured int64) error {
+// open shrinks the storage of a newly opened TSDB to the replayed exemplars.
+func (b *exemplarBuffer) open(ctx context.Context, t *tenantDB, db *tsdb.DB, configured int64) error {
 	// The head returns its storage as the querier. There is no other accessor.
-	querier, err := a.db.ExemplarQuerier(ctx)
+	querier, err := db.ExemplarQuerier(ctx)
 	if err != nil {
 		return err
 	}
@@ -44,9 +45,9 @@ func (a *appender) openExemplarBuffer(ctx context.Context, configured int64) err
 		return fmt.Errorf("the exemplar storage has the unexpected type %T", querier)
 	}
 
-	t, b := a.tenant, &a.exemplars
 	*b = exemplarBuffer{
-		storage: storage, configured: configured, charge: t.ing.opts.Accounts.NewCharge(t.id, memaccount.Exemplars),
+		tenant: t, storage: storage, configured: configured,
+		charge: t.ing.opts.Accounts.NewCharge(t.id, memaccount.Exemplars),
 	}
 	err = storage.IterateExemplars(func(labels.Labels, exemplar.Exemplar) error {
 		b.stored++
@@ -56,10 +57,10 @@ func (a *appender) openExemplarBuffer(ctx context.Context, configured int64) err
 	return err
 }
 
-// reserveExemplars makes room for n more exemplars, as far as the tenant's limit and memory account allow.
+// reserve makes room for n more exemplars, as far as the tenant's limit and memory account allow.
 // Beyond that, new exemplars replace the oldest.
-func (a *appender) reserveExemplars(n int) {
-	t, b := a.tenant, &a.exemplars
+func (b *exemplarBuffer) reserve(n int) {
+	t := b.tenant
 	limit := t.ing.limits.For(t.id).MaxExemplarsPerUser
 	if b.capacity > limit {
 		b.resize(limit)

@@ -30,7 +30,7 @@ func (p *pusher) storeExemplars() error {
 	if len(p.b.Exemplars) == 0 {
 		return nil
 	}
-	if p.appender.reserveExemplars(len(p.b.Exemplars)); p.appender.exemplars.capacity == 0 {
+	if p.appender.exemplars.reserve(len(p.b.Exemplars)); p.appender.exemplars.capacity == 0 {
 		p.dropExemplars(dropDisabled, len(p.b.Exemplars))
 		return nil
 	}
@@ -115,9 +115,9 @@ func (p *pusher) dropExemplars(reason string, n int) {
 //
 // It returns an errkind.Unavailable error while the ingester is starting, stopping or reopening the
 // tenant's TSDB.
-func (i *Ingester) Exemplars(ctx context.Context, tenantID string, mint, maxt int64, matchers ...[]*labels.Matcher,
+func (rd *reader) Exemplars(ctx context.Context, tenantID string, mint, maxt int64, matchers ...[]*labels.Matcher,
 ) ([]exemplar.QueryResult, error) {
-	inst, err := i.acquireForRead(ctx, tenantID)
+	inst, err := rd.tenants.acquireForRead(ctx, tenantID)
 	if err != nil || inst == nil {
 		return []exemplar.QueryResult{}, err
 	}

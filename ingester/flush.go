@@ -9,12 +9,27 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"sync/atomic"
+	"time"
 
 	"github.com/oklog/ulid/v2"
 	"github.com/prometheus/prometheus/tsdb"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/tenant"
 )
+
+// flusher is the part of an Ingester that moves samples to the bucket on request, and reports which samples are
+// not there yet. It can stop pushes, so that the ingester can be drained.
+type flusher struct {
+	tenants   *tenantSet
+	shipQueue *shipQueue
+	limits    tenant.LimitsSource
+	now       func() time.Time
+
+	readOnly atomic.Bool
+	pushing  atomic.Int64 // number of running pushes
+}
 
 // FlushResult describes the flush of one tenant.
 type FlushResult struct {
@@ -33,13 +48,13 @@ type FlushResult struct {
 //
 // It returns an errkind.NotFound error for an unknown tenant, and an errkind.Unavailable error if
 // the upload fails.
-func (i *Ingester) Flush(ctx context.Context, tenantID string, wait bool) (FlushResult, error) {
-	return i.flush(ctx, tenantID, wait, nil)
+func (f *flusher) Flush(ctx context.Context, tenantID string, wait bool) (FlushResult, error) {
+	return f.flush(ctx, tenantID, wait, nil)
 }
 
 // flushEach flushes one tenant at a time, but continues with the next tenant while a flush waits for
 // reads. It returns a result and an error for each ID.
-func (i *Ingester) flushEach(ctx context.Context, ids []string, wait bool) ([]FlushResult, []error) {
+func (f *flusher) flushEach(ctx context.Context, ids []string, wait bool) ([]FlushResult, []error) {
 	results, errs := make([]FlushResult, len(ids)), make([]error, len(ids))
 	pool := make(chan struct{}, 1)
 	var flushes sync.WaitGroup
@@ -51,7 +66,7 @@ func (i *Ingester) flushEach(ctx context.Context, ids []string, wait bool) ([]Fl
 		if errs[n] == nil {
 			flushes.Go(func() {
 				defer slot.release()
-				results[n], errs[n] = i.flush(ctx, id, wait, slot)
+				results[n], errs[n] = f.flush(ctx, id, wait, slot)
 			})
 		}
 	}
@@ -59,13 +74,13 @@ func (i *Ingester) flushEach(ctx context.Context, ids []string, wait bool) ([]Fl
 	return results, errs
 }
 
-func (i *Ingester) flush(ctx context.Context, tenantID string, wait bool, slot *compactionSlot) (FlushResult, error) {
+func (f *flusher) flush(ctx context.Context, tenantID string, wait bool, slot *compactionSlot) (FlushResult, error) {
 	res := FlushResult{Tenant: tenantID, Blocks: []ulid.ULID{}}
-	if err := i.checkServing(); err != nil {
+	if err := f.tenants.checkServing(); err != nil {
 		return res, err
 	}
 
-	t := i.tenants.get(tenantID)
+	t := f.tenants.get(tenantID)
 	if t == nil {
 		return res, errkind.New(errkind.NotFound, "tenant %q has no data on this ingester", tenantID)
 	}
@@ -76,7 +91,7 @@ func (i *Ingester) flush(ctx context.Context, tenantID string, wait bool, slot *
 	defer inst.release()
 	defer inst.appender.recordFlush()
 
-	upTo := inst.appender.flushEnd(i.now())
+	upTo := inst.appender.flushEnd(f.now())
 	created, err := inst.compactor.compactInSlot(ctx, upTo, slot)
 	res.Blocks = append(res.Blocks, created...) // Appending keeps the slice non-nil, so that JSON shows [].
 	if err != nil {
@@ -87,7 +102,7 @@ func (i *Ingester) flush(ctx context.Context, tenantID string, wait bool, slot *
 	}
 
 	if !wait {
-		i.maintenance.shipQueue.add(inst.tenant)
+		f.shipQueue.add(inst.tenant)
 		return res, nil
 	}
 
@@ -112,7 +127,7 @@ func (i *Ingester) flush(ctx context.Context, tenantID string, wait bool, slot *
 // The response is {"results": [FlushResult, ...]}. If a flush of all tenants fails for some of
 // them, the "errors" field holds the error for each, and the HTTP status is the highest status of
 // these errors.
-func (i *Ingester) FlushHandler() http.Handler {
+func (f *flusher) FlushHandler() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		tenantID, text := r.FormValue("tenant"), cmp.Or(r.FormValue("wait"), "false")
 		wait, err := strconv.ParseBool(text)
@@ -120,7 +135,7 @@ func (i *Ingester) FlushHandler() http.Handler {
 			errkind.WriteError(w, errkind.New(errkind.Invalid, "parameter wait is %q, must be true or false", text))
 			return
 		}
-		if err := i.checkServing(); err != nil {
+		if err := f.tenants.checkServing(); err != nil {
 			errkind.WriteError(w, err)
 			return
 		}
@@ -128,7 +143,7 @@ func (i *Ingester) FlushHandler() http.Handler {
 		ids := []string{tenantID}
 		if tenantID == "" {
 			ids = nil
-			for _, t := range i.tenants.all() {
+			for _, t := range f.tenants.all() {
 				// All other tenants are completely in the bucket.
 				if t.currentState() != tenantClosed || t.shippedUpTo.Load() != everythingShipped {
 					ids = append(ids, t.id)
@@ -138,7 +153,7 @@ func (i *Ingester) FlushHandler() http.Handler {
 		}
 
 		status, resp := http.StatusOK, flushResponse{Results: []FlushResult{}, Errors: map[string]string{}}
-		results, errs := i.flushEach(r.Context(), ids, wait)
+		results, errs := f.flushEach(r.Context(), ids, wait)
 		for n, id := range ids {
 			res, err := results[n], errs[n]
 			switch {

@@ -4,7 +4,10 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/prometheus/prometheus/model/labels"
+
 	"github.com/duramendb/duramen/internal/health"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // lowSpaceFraction is the safety margin for the low disk space warning, as a fraction of the
@@ -79,4 +82,63 @@ func (i *Ingester) CheckBlocks() error {
 		return err
 	}
 	return health.AsWarning(err)
+}
+
+// CheckDescriptors is the health check that warns if the open file limit cannot cover the growth of all tenants.
+func (i *Ingester) CheckDescriptors() error {
+	if guests := len(i.descriptors.guests(0)); guests > 0 {
+		return health.AsWarning(fmt.Errorf("the open file limit leaves no room for the growth of %d tenants, whose "+
+			"requests must then take turns; allow 40 open files (ulimit -n) and 60 memory maps (vm.max_map_count) per "+
+			"tenant", guests))
+	}
+	return nil
+}
+
+// CheckMetadata is the health check that warns if metric metadata cannot be saved in the bucket. The
+// cause is only logged, because it names a tenant.
+func (i *Ingester) CheckMetadata() error {
+	if !i.maintenance.metadataFailing.Load() {
+		return nil
+	}
+	return health.AsWarning(errors.New("metric metadata cannot be saved in the bucket; the log has the cause"))
+}
+
+// CheckStreamFiles is the health check that warns if the streams of a tenant's series cannot be read or saved.
+func (i *Ingester) CheckStreamFiles() error {
+	for inst := range i.tenants.openInstances() {
+		if inst.appender.streamFilesFailing.Load() {
+			return health.AsWarning(errors.New("accessing the stream files failed, so streams can merge without a " +
+				"warning after a restart; the log has the cause"))
+		}
+	}
+	return nil
+}
+
+// CheckWriters is the health check that warns while series have several writers. It does not name the
+// tenants, because every tenant can see the result.
+func (i *Ingester) CheckWriters() error {
+	tenants := 0
+	for inst := range i.tenants.openInstances() {
+		if inst.appender.writers.count() > 0 {
+			tenants++
+		}
+	}
+	if tenants == 0 {
+		return nil
+	}
+	return health.AsWarning(fmt.Errorf("series have several writers, so their rates are wrong (affected tenants: %d); "+
+		"see the log for examples", tenants))
+}
+
+// Problems reports the selected tenants that have series with several writers.
+func (i *Ingester) Problems(selected tenant.Selection) (problems []tenant.Problem) {
+	for inst := range i.tenants.openInstances() {
+		if w := inst.appender.writers; selected.Has(inst.tenant.id) && w.count() > 0 {
+			problems = append(problems, tenant.Problem{
+				Tenant: inst.tenant.id, Kind: tenant.SeriesConflicts, Reason: "several_writers",
+				Value: float64(w.count()), Example: w.readLabels(w.example.Load(), &labels.ScratchBuilder{}).String(),
+			})
+		}
+	}
+	return problems
 }

@@ -75,7 +75,7 @@ func TestCheckBlocksReportsFailedCompactionsAndUploads(t *testing.T) {
 
 func TestCheckWritesCountsRejectionsButNotDraining(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
-		i := &Ingester{free: newFreeSpaceGuard("/data", 1, time.Now)}
+		i := &Ingester{free: newFreeSpaceGuard("/data", 1, time.Now), tenants: &tenantSet{}}
 		i.free.space = func(string) (int64, int64, error) { return 0, 1 << 30, nil }
 		pushForAMinute := func() {
 			for range 12 {

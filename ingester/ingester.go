@@ -63,7 +63,13 @@ type Catalog interface {
 }
 
 // Ingester stores the recent samples of all tenants. It is safe for concurrent use.
+//
+// Its own methods are the lifecycle, the write path and the health checks. The embedded parts provide the others.
 type Ingester struct {
+	reader
+	flusher
+	reporter
+
 	cfg     Config
 	opts    Options
 	catalog Catalog
@@ -84,22 +90,16 @@ type Ingester struct {
 	free            *freeSpaceGuard
 	firstUse        *firstUse
 	tenantDeletions *tenantDeletions
+	inventory       inventory
 	descriptors     descriptorBudget
 	memory          seriesMemory
 	oldBlocks       oldBlockPool
-	unavailableErr  atomic.Pointer[error] // returned for all requests; nil while the ingester is serving
 
 	stoppedCleanly atomic.Bool
 	reportedBlocks sync.Map // by ULID; see reportQuarantine
 
-	uncountedRecords atomic.Int64 // the change that countInventoryRecords has failed to save
-
-	readOnly atomic.Bool
-	pushing  atomic.Int64 // number of running pushes
-	writes   health.WriteTracker
-	events   health.Events
-
-	deletionWake chan struct{} // wakes tenantDeletionLoop before its next tick
+	writes health.WriteTracker
+	events health.Events
 }
 
 // New validates cfg and returns an Ingester. The Ingester rejects all requests until its Service is
@@ -125,23 +125,25 @@ func New(
 		maxReadOverlap:   maxReadOverlap,
 		free:             newFreeSpaceGuard(opts.Dir, cfg.MinFreeBytes, now),
 		firstUse:         &firstUse{dir: opts.Dir, startedAt: now().UnixMilli()},
-		tenantDeletions:  newTenantDeletions(bkt),
-		deletionWake:     make(chan struct{}, 1),
 	}
 	if opts.VolumeSpace != nil {
 		i.free.space = opts.VolumeSpace
 	}
 
 	i.descriptors.now, i.descriptors.limit = now, fsutil.TSDBDescriptors()
-	i.memory.ing = i
-	i.setUnavailable(errStarting)
+	i.memory.ing, i.inventory.ing = i, i
 	i.tenants, i.maintenance = newTenantSet(i), newMaintenance(i, bkt, reg)
+	i.tenants.setUnavailable(errStarting)
+	i.tenantDeletions = newTenantDeletions(i, bkt)
+	i.reader = reader{tenants: i.tenants, firstUse: i.firstUse, now: now}
+	i.flusher = flusher{tenants: i.tenants, shipQueue: &i.maintenance.shipQueue, limits: limits, now: now}
+	i.reporter = reporter{tenants: i.tenants, deletions: i.tenantDeletions, history: &i.maintenance.history, now: now}
 	i.wal = wal.NewSyncer(wal.SyncerOptions{
 		Dir:        opts.Dir,
 		OnCommit:   cfg.WALSync == SyncCommit,
 		OnError:    i.syncFailed,
 		SyncVolume: opts.SyncVolume,
-		Observe:    i.tenants.prepareInventoryRefresh,
+		Observe:    i.inventory.prepareRefresh,
 	}, log, reg)
 
 	if reg != nil {
@@ -169,9 +171,9 @@ func (i *Ingester) starting(ctx context.Context) error {
 	if err := i.wal.Open(); err != nil {
 		return err
 	}
-	i.loadDeletionMarkers()
+	i.tenantDeletions.loadMarkers()
 	i.maintenance.recordSeriesCounts()
-	i.unavailableErr.Store(nil)
+	i.tenants.unavailableErr.Store(nil)
 	return nil
 }
 
@@ -179,15 +181,15 @@ func (i *Ingester) running(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return i.wal.Run(ctx) })
 	g.Go(func() error { return i.maintenance.run(ctx) })
-	g.Go(func() error { return i.tenantDeletionLoop(ctx) })
+	g.Go(func() error { return i.tenantDeletions.run(ctx) })
 	return g.Wait()
 }
 
 // stopping rejects new requests, cancels reads, waits for running requests, and closes all TSDBs. It does not
 // flush, because most stops are restarts and the WAL holds all samples that are not in a block.
 func (i *Ingester) stopping(error) error {
-	served := i.checkServing() == nil
-	i.setUnavailable(errStopping)
+	served := i.tenants.checkServing() == nil
+	i.tenants.setUnavailable(errStopping)
 	err := errors.Join(i.tenants.stop(), i.wal.Close())
 	i.maintenance.finish()
 	i.stoppedCleanly.Store(served && err == nil)
@@ -196,32 +198,6 @@ func (i *Ingester) stopping(error) error {
 
 // StoppedCleanly reports whether the service has stopped after it had opened, synced and closed all WALs.
 func (i *Ingester) StoppedCleanly() bool { return i.stoppedCleanly.Load() }
-
-// tenantForRead returns the tenant for a read request, or nil if the tenant is unknown. It returns
-// an error if the ingester is not serving or the tenant is marked for deletion.
-func (i *Ingester) tenantForRead(tenantID string) (*tenantDB, error) {
-	if err := i.checkServing(); err != nil {
-		return nil, err
-	}
-	if err := i.tenantDeletions.checkNotDeleted(tenantID); err != nil {
-		return nil, err
-	}
-	return i.tenants.get(tenantID), nil
-}
-
-// checkServing returns an error of kind Unavailable while the ingester is starting or stopping.
-func (i *Ingester) checkServing() error {
-	if err := i.unavailableErr.Load(); err != nil {
-		return *err
-	}
-	return nil
-}
-
-// setUnavailable makes all requests fail with the given reason.
-func (i *Ingester) setUnavailable(reason error) {
-	err := unavailable(reason, time.Second)
-	i.unavailableErr.Store(&err)
-}
 
 // syncFailed reopens the tenants whose WAL could not be synced. It is the OnError callback of the
 // wal.Syncer.
@@ -243,7 +219,7 @@ func (i *Ingester) syncFailed(dirs []string, err error) {
 // directory is writable. It ignores the state of individual tenants, the bucket and other
 // processes.
 func (i *Ingester) Check(context.Context) error {
-	if err := i.checkServing(); err != nil {
+	if err := i.tenants.checkServing(); err != nil {
 		return err
 	}
 	probe := filepath.Join(i.opts.Dir, ".check")

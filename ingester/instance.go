@@ -27,16 +27,17 @@ type tsdbInstance struct {
 	compactor *headCompactor
 	uploader  *uploader
 
-	queriers *tsdbquery.Opener
-	reads    openReads
-	blocks   *shipper.LocalBlocks
-	report   recovery.Report
+	corrections corrections
+	queriers    *tsdbquery.Opener
+	reads       openReads
+	blocks      *shipper.LocalBlocks
+	report      recovery.Report
 	// blocksAtOpen holds the blocks that the inventory (the list of expected files) contained when
 	// the TSDB was opened. It shows which blocks were already uploaded, until the manifest has been
 	// read.
 	blocksAtOpen []inventoryBlock
 	logID        string // see inventoryRecord.LogID
-	storesST     bool   // result of needsStartTimestamps when the TSDB was opened
+	storesST     bool   // result of startTimestampSwitch.isNeeded when the TSDB was opened
 
 	// closing is canceled by beginClose when the TSDB must close. That aborts uploads, so that they
 	// release their handles and writes can resume.
@@ -47,7 +48,7 @@ type tsdbInstance struct {
 // openTSDB prepares the tenant's directory, checks it for lost data, and opens the TSDB.
 func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	ing, limits := t.ing, t.ing.limits.For(t.id)
-	if err := t.createDir(); err != nil {
+	if err := ing.tenantDeletions.createDir(t); err != nil {
 		return nil, fmt.Errorf("open tenant %s: %w", t.id, err)
 	}
 	if err := createWALDir(t.dir); err != nil {
@@ -76,7 +77,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open the TSDB of tenant %s: %w", t.id, err)
 	}
-	recorded, err := t.checkInventory(walID)
+	recorded, err := t.inventory.check(walID)
 	if err != nil {
 		return nil, fmt.Errorf("failed to check the directory of tenant %s for missing files: %w", t.id, err)
 	}
@@ -90,7 +91,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 
 	inst := &tsdbInstance{
 		tenant: t, blocks: t.blocks, queriers: &tsdbquery.Opener{}, blocksAtOpen: recorded.Blocks, logID: walID,
-		storesST: t.needsStartTimestamps(),
+		reads: openReads{tenant: t}, storesST: t.startTimestamps.isNeeded(),
 		appender: &appender{
 			tenant: t, limitsEpoch: limits.Epoch, window: limits.OutOfOrderTimeWindow,
 			limiter: serieslimit.New(t.id, ing.limits, ing.opts.Cluster, &ing.memory),
@@ -125,9 +126,10 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	inst.db, inst.tsdbEpoch, inst.report = opened.DB, opened.Epoch, opened.Report
 	inst.closing, inst.beginClose = context.WithCancel(context.Background())
 	inst.uploader = newUploader(inst)
+	inst.corrections.inst, inst.corrections.tenant = inst, t
 	err = errors.Join(inst.compactor.open(inst), inst.appender.open(ctx, inst, opened))
 	if err == nil {
-		err = errors.Join(inst.uploader.reportLoss(), inst.recordOpen())
+		err = errors.Join(inst.uploader.reportLoss(), t.inventory.recordOpen(inst))
 	}
 	if err != nil {
 		inst.appender.close()
@@ -136,7 +138,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 		return nil, errors.Join(fmt.Errorf("open tenant %s: %w", t.id, err), opened.DB.Close())
 	}
 
-	t.trackStartTimestamps(inst.storesST && limits.StartTimestamps)
+	t.startTimestamps.track(inst.storesST && limits.StartTimestamps)
 	ing.oldBlocks.recount(inst)
 	ing.descriptors.recount(&t.descriptors, inst.appender.hasFullChunks())
 	ing.descriptors.beginTurn(&t.descriptors)
@@ -167,7 +169,7 @@ func (inst *tsdbInstance) close() error {
 // next start. It also saves a list of the tenant's files, so that missing files can be detected
 // later. Both records are skipped if a write or sync has failed.
 func (inst *tsdbInstance) closeClean() error {
-	record, recordErr := inst.finalRecord()
+	record, recordErr := inst.tenant.inventory.finalRecord(inst)
 	err := inst.close()
 	if err == nil && inst.appender.broken == nil && !inst.tenant.unsynced.Load() {
 		err = recovery.MarkClean(inst.tenant.dir)
@@ -177,9 +179,16 @@ func (inst *tsdbInstance) closeClean() error {
 		}
 	}
 
-	inst.tenant.logRefreshFailure(recordErr)
+	inst.tenant.inventory.logRefreshFailure(recordErr)
 	if err != nil {
 		return fmt.Errorf("close the TSDB of tenant %s: %w", inst.tenant.id, err)
 	}
 	return nil
+}
+
+// interruptUsers cancels all uploads and reads, because the TSDB must close. The caller must not hold
+// tenantDB.mu.
+func (inst *tsdbInstance) interruptUsers() {
+	inst.beginClose()
+	inst.reads.cancel(0, "TSDB is closing")
 }

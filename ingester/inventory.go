@@ -25,7 +25,7 @@ import (
 // The inventory records which files each tenant's directory must contain. It is stored outside of
 // the ingester's directory, so it survives if an operator removes a WAL or a tenant, or restores
 // the directory from a backup. A directory that contains less than its record has lost samples. See
-// checkInventory.
+// tenantInventory.check.
 //
 // A record may lag behind the directory, which only delays the detection. It must never be ahead.
 // Data is therefore synced before it is recorded, and the record is updated before data is removed
@@ -154,10 +154,11 @@ func inventoryTenants(dir string) (ids []string, err error) {
 	return ids, nil
 }
 
-// inventoryFile reads and writes the inventory record of one tenant, which lists the WAL segments
+// tenantInventory reads and writes the inventory record of one tenant, which lists the WAL segments
 // and blocks that the tenant's directory must contain. It is safe for concurrent use.
-type inventoryFile struct {
-	path string
+type tenantInventory struct {
+	tenant *tenantDB
+	path   string
 
 	mu sync.Mutex
 	// instance is the open TSDB from which the record is refreshed, or nil.
@@ -168,7 +169,7 @@ type inventoryFile struct {
 
 // read returns the tenant's list of expected files from disk. If the list does not exist, read
 // returns an empty record, so that no file counts as missing.
-func (f *inventoryFile) read() (r inventoryRecord, err error) {
+func (f *tenantInventory) read() (r inventoryRecord, err error) {
 	if err := fsutil.ReadJSON(f.path, &r); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return inventoryRecord{}, err
 	}
@@ -176,7 +177,7 @@ func (f *inventoryFile) read() (r inventoryRecord, err error) {
 }
 
 // showsAllShipped reports whether the record on disk lists neither a WAL nor a block that awaits its upload.
-func (f *inventoryFile) showsAllShipped() bool {
+func (f *tenantInventory) showsAllShipped() bool {
 	r, err := f.read()
 	unshipped := slices.ContainsFunc(r.Blocks, func(b inventoryBlock) bool { return !b.Shipped })
 	return err == nil && len(r.Logs) == 0 && !unshipped
@@ -184,7 +185,7 @@ func (f *inventoryFile) showsAllShipped() bool {
 
 // store durably writes r, the list of files that the tenant's directory must contain. It also
 // enables periodic updates of that list from the given open TSDB.
-func (f *inventoryFile) store(inst *tsdbInstance, r *inventoryRecord) error {
+func (f *tenantInventory) store(inst *tsdbInstance, r *inventoryRecord) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if err := os.MkdirAll(filepath.Dir(f.path), 0o777); err != nil {
@@ -199,7 +200,7 @@ func (f *inventoryFile) store(inst *tsdbInstance, r *inventoryRecord) error {
 
 // current returns the most recently saved list of the files that the tenant's TSDB directory must
 // contain. The list is empty if the TSDB is not open.
-func (f *inventoryFile) current() *inventoryRecord {
+func (f *tenantInventory) current() *inventoryRecord {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return cmp.Or(f.written, &inventoryRecord{})
@@ -207,7 +208,7 @@ func (f *inventoryFile) current() *inventoryRecord {
 
 // detach stops the periodic updates of the saved list of a tenant's TSDB files, which is used to
 // detect data loss. It is called before the TSDB is closed, and returns the last saved list.
-func (f *inventoryFile) detach() *inventoryRecord {
+func (f *tenantInventory) detach() *inventoryRecord {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	last := cmp.Or(f.written, &inventoryRecord{})
@@ -221,7 +222,7 @@ func (f *inventoryFile) detach() *inventoryRecord {
 //
 // The caller must sync the volume before it calls the function. Otherwise, after a power failure,
 // the list could name WAL data that never reached the disk.
-func (f *inventoryFile) prepareRefresh() (replace func() error, err error) {
+func (f *tenantInventory) prepareRefresh() (replace func() error, err error) {
 	f.mu.Lock()
 	inst, written := f.instance, f.written
 	f.mu.Unlock()
@@ -229,7 +230,7 @@ func (f *inventoryFile) prepareRefresh() (replace func() error, err error) {
 		return nil, nil
 	}
 
-	r, vanished := inst.inventoryRecord(written)
+	r, vanished := newInventoryRecord(inst, written)
 	if vanished {
 		inst.tenant.fail(inst, errBlockVanished) // The next open raises the floor or reports the loss.
 		return nil, nil
@@ -239,7 +240,7 @@ func (f *inventoryFile) prepareRefresh() (replace func() error, err error) {
 		return nil, nil
 	}
 	if len(written.Logs) > 0 {
-		err = inst.addLogs(r, written)
+		err = f.addLogs(r, written)
 	}
 	if err != nil || r.sameContent(written) {
 		return nil, err
@@ -267,10 +268,10 @@ func (f *inventoryFile) prepareRefresh() (replace func() error, err error) {
 	}, nil
 }
 
-// inventoryRecord returns a list of the blocks that the tenant's directory must contain, so that
+// newInventoryRecord returns a list of the blocks that the tenant's directory must contain, so that
 // data loss can be detected later. The caller adds the WAL segments with addLogs. The second result
 // is true if a block in the previous list has disappeared unexpectedly.
-func (inst *tsdbInstance) inventoryRecord(previous *inventoryRecord) (r *inventoryRecord, vanished bool) {
+func newInventoryRecord(inst *tsdbInstance, previous *inventoryRecord) (r *inventoryRecord, vanished bool) {
 	r = &inventoryRecord{
 		LogID:          inst.logID,
 		OldestInMemory: inst.oldestInMemory(), // Read the head before the blocks. See oldestUnshipped.
@@ -301,20 +302,20 @@ func (inst *tsdbInstance) inventoryRecord(previous *inventoryRecord) (r *invento
 
 // addLogs records in r the names and sizes of the tenant's WAL segments, including the out-of-order
 // WAL. When the TSDB is next opened, the record is used to detect missing or truncated segments.
-func (inst *tsdbInstance) addLogs(r, previous *inventoryRecord) (err error) {
-	if r.Logs, err = inst.logEnds(previous.Logs); err != nil {
+func (f *tenantInventory) addLogs(r, previous *inventoryRecord) (err error) {
+	if r.Logs, err = f.logEnds(previous.Logs); err != nil {
 		return err
 	}
 	r.Segments = map[string]int64{}
 	for name := range r.Logs {
-		numbers, err := wal.SegmentNumbers(filepath.Join(inst.tenant.dir, name))
+		numbers, err := wal.SegmentNumbers(filepath.Join(f.tenant.dir, name))
 		if err != nil {
 			return err
 		}
 		for _, number := range numbers {
 			path := wlog.SegmentName(name, number)
 			// A checkpoint may have removed it.
-			if info, err := os.Stat(filepath.Join(inst.tenant.dir, path)); err == nil {
+			if info, err := os.Stat(filepath.Join(f.tenant.dir, path)); err == nil {
 				// A recorded size never decreases, so that the truncation of a segment remains
 				// detectable.
 				r.Segments[path] = max(info.Size(), previous.Segments[path])
@@ -327,11 +328,11 @@ func (inst *tsdbInstance) addLogs(r, previous *inventoryRecord) (err error) {
 // logEnds returns the end positions of the tenant's WAL and out-of-order WAL, keyed by directory
 // name. A position never moves back from its previous value in the "recorded" argument. The
 // ingester can thus detect a removed or truncated log when it next opens the TSDB.
-func (inst *tsdbInstance) logEnds(recorded map[string]logPosition) (map[string]logPosition, error) {
+func (f *tenantInventory) logEnds(recorded map[string]logPosition) (map[string]logPosition, error) {
 	ends := map[string]logPosition{}
 	maps.Copy(ends, recorded)
 	for _, name := range []string{wal.DirName, wlog.WblDirName} {
-		end, err := logEnd(filepath.Join(inst.tenant.dir, name))
+		end, err := logEnd(filepath.Join(f.tenant.dir, name))
 		if err != nil {
 			return nil, fmt.Errorf("failed to find the last segment of WAL directory %s: %w", name, err)
 		}
@@ -344,109 +345,65 @@ func (inst *tsdbInstance) logEnds(recorded map[string]logPosition) (map[string]l
 
 // recordOpen writes the inventory record (the list of expected WAL segments and blocks) of a TSDB
 // that was just opened and synced.
-func (inst *tsdbInstance) recordOpen() (err error) {
-	r, _ := inst.inventoryRecord(&inventoryRecord{})
+func (f *tenantInventory) recordOpen(inst *tsdbInstance) (err error) {
+	r, _ := newInventoryRecord(inst, &inventoryRecord{})
 	if inst.appender.logsRecorded = r.OldestInMemory != everythingShipped; inst.appender.logsRecorded {
-		if err = inst.addLogs(r, &inventoryRecord{}); err != nil {
+		if err = f.addLogs(r, &inventoryRecord{}); err != nil {
 			return err
 		}
 	}
 
-	existed := fsutil.Exists(inst.tenant.inventory.path)
-	if err := inst.tenant.inventory.store(inst, r); err != nil || existed {
+	existed := fsutil.Exists(f.path)
+	if err := f.store(inst, r); err != nil || existed {
 		return err
 	}
-	inst.tenant.ing.countInventoryRecords(1)
+	f.tenant.ing.inventory.count(1)
 	return nil
 }
 
 // recordLogs adds the WAL to the tenant's inventory (the list of expected files), so that a missing
 // WAL is reported as data loss from now on. It runs before the first sample enters an empty head.
 // The caller must hold appender.mu.
-func (a *appender) recordLogs() (err error) {
-	r, _ := a.inst.inventoryRecord(a.tenant.inventory.current())
-	if r.Logs, err = a.inst.logEnds(map[string]logPosition{wal.DirName: {}}); err != nil {
+func (f *tenantInventory) recordLogs(inst *tsdbInstance) (err error) {
+	r, _ := newInventoryRecord(inst, f.current())
+	if r.Logs, err = f.logEnds(map[string]logPosition{wal.DirName: {}}); err != nil {
 		return err
 	}
 	for name, end := range r.Logs {
 		// Only the name of the segment is made durable here, so its size must not be recorded.
 		r.Logs[name] = logPosition{Segment: end.Segment}
-		if err := fsutil.SyncDir(filepath.Join(a.tenant.dir, name)); err != nil {
+		if err := fsutil.SyncDir(filepath.Join(f.tenant.dir, name)); err != nil {
 			return err
 		}
 	}
-	err = a.tenant.inventory.store(a.inst, r)
-	a.logsRecorded = err == nil
-	return err
-}
-
-// recordFlush records that the tenant's WAL is no longer needed, so that an operator can delete the
-// WAL without the ingester reporting data loss. The record survives a crash. recordFlush does
-// nothing unless all samples have been flushed to blocks.
-func (a *appender) recordFlush() {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	r, _ := a.inst.inventoryRecord(a.tenant.inventory.current())
-	if r.OldestInMemory != everythingShipped || a.broken != nil {
-		return
-	}
-	a.logsRecorded = false
-	a.tenant.logRefreshFailure(a.tenant.inventory.store(a.inst, r))
+	return f.store(inst, r)
 }
 
 // finalRecord returns the list of files that the tenant's directory must contain after a clean
 // shutdown of its TSDB. If all samples are already in blocks, the list omits the WAL, which can
 // then be deleted.
-func (inst *tsdbInstance) finalRecord() (r *inventoryRecord, err error) {
-	last := inst.tenant.inventory.detach()
-	if r, _ = inst.inventoryRecord(last); r.OldestInMemory != everythingShipped {
-		err = inst.addLogs(r, last)
+func (f *tenantInventory) finalRecord(inst *tsdbInstance) (r *inventoryRecord, err error) {
+	last := f.detach()
+	if r, _ = newInventoryRecord(inst, last); r.OldestInMemory != everythingShipped {
+		err = f.addLogs(r, last)
 	}
 	return r, err
 }
 
 // logRefreshFailure logs a failure to update the tenant's inventory record (the list of expected
 // files). The previous record stays valid, so the caller can continue.
-func (t *tenantDB) logRefreshFailure(err error) {
+func (f *tenantInventory) logRefreshFailure(err error) {
 	if err != nil {
-		t.ing.log.Warn("failed to update the list of local WAL segments and blocks that is used to detect data loss",
-			"tenant", t.id, "err", err)
+		f.tenant.ing.log.Warn(
+			"failed to update the list of local WAL segments and blocks that is used to detect data loss",
+			"tenant", f.tenant.id, "err", err)
 	}
 }
 
-// prepareInventoryRefresh starts to update the inventories of up to maxRefreshes tenants. An
-// inventory lists the files that a tenant must have on disk, so that data loss can be detected. The
-// caller must fsync the returned directories, and then call the returned function to save the
-// inventories.
-//
-// Only the wal.Syncer goroutine may call this method, which is its Observe callback.
-func (s *tenantSet) prepareInventoryRefresh() (dirs []string, write func()) {
-	if len(s.toRefresh) == 0 {
-		s.toRefresh = slices.DeleteFunc(s.all(), func(t *tenantDB) bool { return t.currentState() != tenantOpen })
+// remove removes the record of a tenant whose TSDB is closed.
+func (f *tenantInventory) remove() error {
+	if fsutil.Exists(f.path) {
+		f.tenant.ing.inventory.count(-1)
 	}
-	batch := s.toRefresh[:min(len(s.toRefresh), maxRefreshes)]
-	s.toRefresh = s.toRefresh[len(batch):]
-
-	var writes []func() error
-	var errs []error
-	for _, t := range batch {
-		write, err := t.inventory.prepareRefresh()
-		errs = append(errs, err)
-		if write != nil {
-			dirs, writes = append(dirs, t.dir), append(writes, write)
-		}
-	}
-
-	return dirs, func() {
-		for _, write := range writes {
-			errs = append(errs, write())
-		}
-		// A full disk fails every refresh, so only the first of consecutive failures is logged.
-		err := errors.Join(errs...)
-		if err != nil && !s.refreshFailing {
-			s.ing.log.Warn("failed to update the list of WAL segments and blocks that is used to detect lost files",
-				"err", err)
-		}
-		s.refreshFailing = err != nil
-	}
+	return fsutil.Remove(f.path)
 }

@@ -45,7 +45,7 @@ func (f *fixture) awaitRefresh() {
 	require.Eventually(f.t, func() bool {
 		inventory := &f.tenants.get("a").inventory
 		written := inventory.current()
-		ends, err := f.openInstance().logEnds(written.Logs)
+		ends, err := f.openInstance().tenant.inventory.logEnds(written.Logs)
 		return err == nil && maps.Equal(ends, written.Logs)
 	}, time.Minute, 5*time.Millisecond)
 }
@@ -192,7 +192,7 @@ func TestInventoryAcceptsIntendedRemovals(t *testing.T) {
 			segment := filepath.Join(f.tenantDir(), wal.DirName, "00000000")
 			f.awaitRefresh()
 			f.crash()
-			_, err := f.tenants.get("a").checkInventory("")
+			_, err := f.tenants.get("a").inventory.check("")
 			require.NoError(f.t, err)
 			info, err := os.Stat(segment)
 			require.NoError(f.t, err)

@@ -1,7 +1,6 @@
 package ingester
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -15,44 +14,46 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// matchesInventory is a quick check for lost files at startup. It compares the tenant's directory
+// matchesDir is a quick check for lost files at startup. It compares the tenant's directory
 // with the inventory, a stored list of the expected files, and returns true if all listed blocks
 // exist. It always returns false if the inventory lists a WAL, so that the caller opens the TSDB
 // for a full check.
-func (t *tenantDB) matchesInventory() bool {
-	r, err := t.inventory.read()
-	return err == nil && len(r.Logs) == 0 && fsutil.Exists(t.dir) && !slices.ContainsFunc(r.Blocks, t.lacksBlock)
+func (f *tenantInventory) matchesDir() bool {
+	r, err := f.read()
+	return err == nil && len(r.Logs) == 0 && fsutil.Exists(f.tenant.dir) && !slices.ContainsFunc(r.Blocks, f.lacksBlock)
 }
 
 // lacksBlock reports whether a block is neither in the tenant's directory nor in quarantine.
-func (t *tenantDB) lacksBlock(b inventoryBlock) bool {
+func (f *tenantInventory) lacksBlock(b inventoryBlock) bool {
+	t := f.tenant
 	name := b.ULID.String()
 	return !fsutil.Exists(filepath.Join(t.dir, name)) &&
 		!fsutil.Exists(filepath.Join(t.dir, recovery.QuarantineDirName, name))
 }
 
-// checkInventory detects WAL segments and blocks that have disappeared from the tenant's local
+// check detects WAL segments and blocks that have disappeared from the tenant's local
 // directory. Before the TSDB is opened, it compares the directory with a saved list of its expected
 // contents. It returns that list, without its snapshot if data was lost.
 //
 // If a missing block was already uploaded, queries read its time range from the bucket. Any other
 // missing data is recorded on disk as lost.
-func (t *tenantDB) checkInventory(logID string) (*inventoryRecord, error) {
-	r, err := t.inventory.read()
+func (f *tenantInventory) check(logID string) (*inventoryRecord, error) {
+	t := f.tenant
+	r, err := f.read()
 	if errors.Is(err, fsutil.ErrCorrupt) {
-		return &inventoryRecord{}, t.ing.reportUnverifiedDisk(err.Error())
+		return &inventoryRecord{}, t.ing.inventory.reportUnverifiedDisk(err.Error())
 	}
 	if err != nil {
 		return nil, err
 	}
-	losses, err := t.findLosses(&r, logID)
+	losses, err := f.findLosses(&r, logID)
 	if err != nil {
 		return nil, err
 	}
 
 	floor := r.Floor
 	for _, b := range r.Blocks {
-		if t.lacksBlock(b) {
+		if f.lacksBlock(b) {
 			floor = max(floor, b.MaxTime)
 		}
 	}
@@ -66,8 +67,8 @@ func (t *tenantDB) checkInventory(logID string) (*inventoryRecord, error) {
 	switch {
 	case len(losses) > 0:
 		r.Snapshot = ""
-		if err = t.writeLossReport(losses); err == nil {
-			err = t.removeInventoryRecord() // A failed open must not report the same loss again.
+		if err = f.writeLossReport(losses); err == nil {
+			err = f.remove() // A failed open must not report the same loss again.
 		}
 	case len(r.Logs) > 0 && recovery.IsUnclean(t.dir):
 		// After an unclean shutdown, the WAL repair may truncate a torn record that the recorded
@@ -76,7 +77,7 @@ func (t *tenantDB) checkInventory(logID string) (*inventoryRecord, error) {
 			r.Logs[name] = logPosition{Segment: end.Segment}
 		}
 		r.Segments = nil
-		err = fsutil.WriteJSON(t.inventory.path, r)
+		err = fsutil.WriteJSON(f.path, r)
 	}
 	return &r, err
 }
@@ -84,7 +85,8 @@ func (t *tenantDB) checkInventory(logID string) (*inventoryRecord, error) {
 // findLosses detects lost data by comparing the tenant's directory with r, a saved list of the
 // expected files. It reports each WAL that is shorter than recorded, and each block that
 // disappeared before it was uploaded.
-func (t *tenantDB) findLosses(r *inventoryRecord, logID string) (losses []wal.Corruption, err error) {
+func (f *tenantInventory) findLosses(r *inventoryRecord, logID string) (losses []wal.Corruption, err error) {
+	t := f.tenant
 	// The record lags, so a lost log may also have held any sample that was accepted later.
 	oldest := min(r.OldestInMemory, r.RecordedAt-(headSpan+t.ing.limits.For(t.id).OutOfOrderTimeWindow).Milliseconds())
 	newest := t.ing.now().Add(tenant.MaxFutureTolerance).UnixMilli()
@@ -97,7 +99,7 @@ func (t *tenantDB) findLosses(r *inventoryRecord, logID string) (losses []wal.Co
 		}
 		recorded := r.Logs[name]
 		replaced := name == wal.DirName && otherWAL
-		if end.before(recorded) || replaced || t.hasShrunkSegment(r, name) {
+		if end.before(recorded) || replaced || f.hasShrunkSegment(r, name) {
 			losses = append(losses, wal.Corruption{
 				Log: name, Segment: recorded.Segment, MinTime: oldest, MaxTime: newest + 1,
 				Reason: fmt.Sprintf("directory %s was removed or replaced by an older copy", name),
@@ -105,7 +107,7 @@ func (t *tenantDB) findLosses(r *inventoryRecord, logID string) (losses []wal.Co
 		}
 	}
 	for _, b := range r.Blocks {
-		if !b.Shipped && t.lacksBlock(b) {
+		if !b.Shipped && f.lacksBlock(b) {
 			losses = append(losses, wal.Corruption{
 				MinTime: b.MinTime, MaxTime: b.MaxTime,
 				Reason: fmt.Sprintf("block %s was removed before it was uploaded", b.ULID),
@@ -118,7 +120,8 @@ func (t *tenantDB) findLosses(r *inventoryRecord, logID string) (losses []wal.Co
 // hasShrunkSegment reports whether a segment file in the given WAL directory is smaller than the
 // size recorded for it in r. Missing segments are ignored, because a checkpoint may have replaced
 // them. The WAL repair code checks for missing segments separately.
-func (t *tenantDB) hasShrunkSegment(r *inventoryRecord, log string) bool {
+func (f *tenantInventory) hasShrunkSegment(r *inventoryRecord, log string) bool {
+	t := f.tenant
 	for path, size := range r.Segments {
 		if filepath.Dir(path) != log {
 			continue
@@ -130,27 +133,11 @@ func (t *tenantDB) hasShrunkSegment(r *inventoryRecord, log string) bool {
 	return false
 }
 
-// rescueHead saves a tenant's in-memory samples after the WAL files of its open TSDB were deleted.
-// It compacts the head into blocks, and reopens the TSDB so that writes go to a new WAL. If the
-// compaction fails, the samples are reported as lost when the TSDB is next opened.
-func (t *tenantDB) rescueHead(inst *tsdbInstance) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	closeOld := func(ctx context.Context) error {
-		return errors.Join(os.MkdirAll(filepath.Join(t.dir, wal.DirName), 0o777), inst.flushAndClose(ctx))
-	}
-	if t.restart(inst, closeOld) {
-		t.ing.log.Error(
-			"WAL removed while in use, writing the in-memory samples to blocks and reopening the tenant's TSDB",
-			"tenant", t.id)
-		t.ing.metrics.reopens.Inc()
-	}
-}
-
 // writeLossReport logs lost data and saves a report of it on disk, in a new directory among the
 // tenant's WAL backups. Until an operator removes that directory, the ingester reports the loss
 // again each time it opens the tenant's TSDB.
-func (t *tenantDB) writeLossReport(losses []wal.Corruption) error {
+func (f *tenantInventory) writeLossReport(losses []wal.Corruption) error {
+	t := f.tenant
 	backup, err := wal.NewBackup(t.dir)
 	if err != nil {
 		return err

@@ -16,14 +16,14 @@ import (
 // A single node needs this in addition to the floor in ingesterapi.Coverage, which covers only the history of the
 // current disk. If the node returns to an earlier disk or a restored backup, only the manifest shows the uploads of
 // the meantime. The result is of no use in a cluster, where other ingesters upload blocks too.
-func (i *Ingester) LocalFloor(ctx context.Context, m *manifest.Manifest) (int64, error) {
+func (rd *reader) LocalFloor(ctx context.Context, m *manifest.Manifest) (int64, error) {
 	if len(m.Blocks) == 0 {
 		return math.MinInt64, nil
 	}
-	if err := i.checkServing(); err != nil {
+	if err := rd.tenants.checkServing(); err != nil {
 		return 0, err
 	}
-	inst, err := i.acquireForRead(ctx, m.Tenant)
+	inst, err := rd.tenants.acquireForRead(ctx, m.Tenant)
 	if err != nil {
 		return 0, err
 	}

@@ -86,7 +86,7 @@ func (u *uploader) recordLossAtStart(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, recordLossTimeout)
 	defer cancel()
 
-	err := u.tenant.ing.checkUploadAllowed(ctx, u.tenant)
+	err := u.tenant.ing.tenantDeletions.checkUploadAllowed(ctx, u.tenant)
 	if err == nil {
 		err = u.recordPendingLoss(ctx)
 	}

@@ -2,13 +2,11 @@ package ingester
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
@@ -24,8 +22,8 @@ const (
 // returned. Results are sorted by family name, with the latest entry of each family first.
 //
 // Metadata returns an errkind.Unavailable error while the ingester is starting or stopping.
-func (i *Ingester) Metadata(_ context.Context, tenantID, family string) ([]ingesterapi.Metadata, error) {
-	t, err := i.tenantForRead(tenantID)
+func (rd *reader) Metadata(_ context.Context, tenantID, family string) ([]ingesterapi.Metadata, error) {
+	t, err := rd.tenants.forRead(tenantID)
 	if err != nil || t == nil {
 		return nil, err
 	}
@@ -56,13 +54,4 @@ func (m *maintenance) saveMetadata(ctx context.Context) {
 	if err != nil {
 		m.ing.log.Warn("saving metric metadata failed", "err", err)
 	}
-}
-
-// CheckMetadata is the health check that warns if metric metadata cannot be saved in the bucket. The
-// cause is only logged, because it names a tenant.
-func (i *Ingester) CheckMetadata() error {
-	if !i.maintenance.metadataFailing.Load() {
-		return nil
-	}
-	return health.AsWarning(errors.New("metric metadata cannot be saved in the bucket; the log has the cause"))
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/tsdb"
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 
 	"github.com/duramendb/duramen/internal/ingesterapi"
@@ -15,9 +16,9 @@ import (
 // the TSDB of an idle tenant, which has received no recent samples.
 //
 // A recently rejected series matches too. The leader of an HA pair has sent it, so deduplication did not lose it.
-func (i *Ingester) Probe(ctx context.Context, tenantID string, probes []ingesterapi.Probe) ([]bool, error) {
+func (rd *reader) Probe(ctx context.Context, tenantID string, probes []ingesterapi.Probe) ([]bool, error) {
 	found := make([]bool, len(probes))
-	t, err := i.tenantForRead(tenantID)
+	t, err := rd.tenants.forRead(tenantID)
 	if err != nil || t == nil {
 		return found, err
 	}
@@ -34,18 +35,18 @@ func (i *Ingester) Probe(ctx context.Context, tenantID string, probes []ingester
 	}
 	defer inst.release()
 	for n, p := range probes {
-		if found[n] = !p.Partial && t.rejected.mayHave(p.Labels, i.now()); found[n] {
+		if found[n] = !p.Partial && t.rejected.mayHave(p.Labels, rd.now()); found[n] {
 			continue
 		}
-		if found[n], err = inst.probe(ctx, p); err != nil {
+		if found[n], err = hasSample(ctx, inst.db, p); err != nil {
 			return nil, fmt.Errorf("probe a series of tenant %s: %w", tenantID, err)
 		}
 	}
 	return found, nil
 }
 
-func (inst *tsdbInstance) probe(ctx context.Context, p ingesterapi.Probe) (_ bool, err error) {
-	q, err := inst.db.Querier(p.MinTime, p.MaxTime)
+func hasSample(ctx context.Context, db *tsdb.DB, p ingesterapi.Probe) (_ bool, err error) {
+	q, err := db.Querier(p.MinTime, p.MaxTime)
 	if err != nil {
 		return false, err
 	}

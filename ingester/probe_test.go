@@ -35,7 +35,7 @@ func TestProbeFindsRejectedSeries(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []bool{true, false}, found)
 
-	tenant, err := f.tenantForRead("a")
+	tenant, err := f.tenants.forRead("a")
 	require.NoError(t, err)
 	require.True(t, tenant.rejected.mayHave(named("rejected"), f.now().Add(rejectedPeriod)))
 	require.False(t, tenant.rejected.mayHave(named("rejected"), f.now().Add(2*rejectedPeriod)))

@@ -36,17 +36,13 @@ func (i *Ingester) push(
 ) (err error) {
 	r.Reset()
 	begin := time.Now()
-	if err := i.checkServing(); err != nil {
+	if err := i.tenants.checkServing(); err != nil {
 		return err
 	}
-
-	// Count the push before reading readOnly. If readOnly is set and the count is zero, no further
-	// push can then succeed.
-	i.pushing.Add(1)
-	defer i.pushing.Add(-1)
-	if i.readOnly.Load() {
-		return unavailable(errReadOnly, time.Second)
+	if err := i.beginPush(); err != nil {
+		return err
 	}
+	defer i.endPush()
 
 	// Track the write only from here on, because starting, stopping and draining are not faults.
 	write := i.writes.Begin()
@@ -72,7 +68,7 @@ func (i *Ingester) push(
 	if err != nil {
 		return err
 	}
-	t.applyStartTimestamps(ctx)
+	t.startTimestamps.apply(ctx)
 	err = i.pushTo(ctx, t, b, r)
 	if errors.Is(err, errFutureSamples) {
 		t.waitReopened(ctx)
@@ -121,7 +117,7 @@ func (i *Ingester) pushTo(ctx context.Context, t *tenantDB, b *ingesterapi.Batch
 		i.metrics.metadataDropped.Add(float64(n))
 	}
 
-	if err := inst.appender.learnDeletionsBefore(ctx, b); err != nil {
+	if err := inst.corrections.learnBefore(ctx, b); err != nil {
 		return err
 	}
 	inst.compactor.paceBacklog(ctx)

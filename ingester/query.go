@@ -6,12 +6,20 @@ import (
 	"fmt"
 	"math"
 	"sync"
+	"time"
 
 	"github.com/prometheus/prometheus/storage"
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
+
+// reader is the part of an Ingester that serves the reads of queriers.
+type reader struct {
+	tenants  *tenantSet
+	firstUse *firstUse
+	now      func() time.Time
+}
 
 // ChunkQuerier returns a querier for a tenant's local samples in [mint, maxt], in milliseconds. An
 // unknown tenant gets an empty querier.
@@ -31,11 +39,11 @@ import (
 //   - errkind.Unavailable: the ingester is starting, stopping or reopening the tenant's TSDB.
 //   - errkind.Gone: the tenant is marked for deletion.
 //   - errkind.Corrupt: the time range overlaps a corrupt local block that may not be in the bucket.
-func (i *Ingester) ChunkQuerier(
+func (rd *reader) ChunkQuerier(
 	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64,
 ) (storage.ChunkQuerier, ingesterapi.Coverage, error) {
 	empty := storage.NoopChunkedQuerier()
-	inst, mint, held, err := i.planRead(ctx, tenantID, pinned, mint, maxt)
+	inst, mint, held, err := rd.planRead(ctx, tenantID, pinned, mint, maxt)
 	if err != nil || inst == nil {
 		return empty, held, err
 	}
@@ -44,7 +52,7 @@ func (i *Ingester) ChunkQuerier(
 		return empty, held, nil
 	}
 
-	filter, err := inst.withoutDeleted(pinned)
+	filter, err := inst.corrections.withoutDeleted(pinned)
 	if err != nil {
 		inst.release()
 		return empty, held, err
@@ -81,24 +89,14 @@ func (q *releasingQuerier) Close() error { return q.closeOnce() }
 // Plan returns the earliest time from which this ingester's data for a tenant is complete. Older
 // samples must be read from the bucket. A querier uses the result to check that there is no gap
 // between the two sources. Plan reads no series, and returns the same errors as ChunkQuerier.
-func (i *Ingester) Plan(ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64) (
+func (rd *reader) Plan(ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64) (
 	ingesterapi.Coverage, error,
 ) {
-	inst, _, held, err := i.planRead(ctx, tenantID, pinned, mint, maxt)
+	inst, _, held, err := rd.planRead(ctx, tenantID, pinned, mint, maxt)
 	if inst != nil {
 		inst.release()
 	}
 	return held, err
-}
-
-// acquireForRead acquires a handle on a tenant's TSDB, and opens the TSDB if necessary. It returns
-// nil for an unknown tenant. The caller must release the handle.
-func (i *Ingester) acquireForRead(ctx context.Context, tenantID string) (*tsdbInstance, error) {
-	t, err := i.tenantForRead(tenantID)
-	if err != nil || t == nil {
-		return nil, err
-	}
-	return t.acquire(ctx)
 }
 
 // planRead determines which part of a query's time range this ingester must serve. The querier
@@ -110,16 +108,16 @@ func (i *Ingester) acquireForRead(ctx context.Context, tenantID string) (*tsdbIn
 //     unknown tenant.
 //   - from: the first timestamp to read from the TSDB.
 //   - held: a description of the samples that the ingester holds.
-func (i *Ingester) planRead(ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64) (
+func (rd *reader) planRead(ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64) (
 	inst *tsdbInstance, from int64, held ingesterapi.Coverage, err error,
 ) {
 	held.Floor = math.MinInt64
-	if err := i.checkServing(); err != nil {
+	if err := rd.tenants.checkServing(); err != nil {
 		return nil, 0, held, err
 	}
 
-	held.Floor, held.Stored = i.firstUse.time.Load(), []ingesterapi.CommitCounts{}
-	if inst, err = i.acquireForRead(ctx, tenantID); err != nil || inst == nil {
+	held.Floor, held.Stored = rd.firstUse.time.Load(), []ingesterapi.CommitCounts{}
+	if inst, err = rd.tenants.acquireForRead(ctx, tenantID); err != nil || inst == nil {
 		return nil, 0, held, err
 	}
 
@@ -130,7 +128,8 @@ func (i *Ingester) planRead(ctx context.Context, tenantID string, pinned ingeste
 
 	from = max(mint, min(pinned.Cut, inst.lowestUnlisted(pinned.Version)))
 	held = inst.localState()
-	held.Stored = inst.appender.commitCounts(from, maxt) // The counts must be read before the querier is opened.
+	// The counts must be read before the querier is opened.
+	held.Stored = inst.appender.storedCounts.between(inst.tsdbEpoch, from, maxt)
 	return inst, from, held, nil
 }
 
@@ -186,4 +185,13 @@ func (inst *tsdbInstance) checkQuarantine(mint, maxt int64) error {
 		}
 	}
 	return nil
+}
+
+// emptyCoverage returns the coverage of an idle TSDB that has no local blocks. It returns nil if the
+// TSDB has blocks, or if reads must report a loss. The head must have no samples.
+func (inst *tsdbInstance) emptyCoverage() *ingesterapi.Coverage {
+	if len(inst.db.Blocks()) > 0 || len(inst.blocks.Lost()) > 0 || inst.uploader.lossUnrecorded.Load() {
+		return nil
+	}
+	return new(inst.localState())
 }

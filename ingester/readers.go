@@ -11,12 +11,13 @@ import (
 // maxReadOverlap is how long a read may stay open during a head compaction of its tenant.
 const maxReadOverlap = time.Minute
 
-// openReads tracks the open queriers of one TSDB. The zero value is ready to use, and is safe for
-// concurrent use.
+// openReads tracks the open queriers of one TSDB. It is safe for concurrent use.
 //
 // The ingester can only cancel a request, and must then wait until the reader closes its querier.
 // Code that waits for readers must therefore not hold a slot or a goroutine that other tenants need.
 type openReads struct {
+	tenant *tenantDB
+
 	mu    sync.Mutex
 	reads map[*openRead]struct{}
 }
@@ -73,23 +74,16 @@ func (o *openReads) takeCancels(age time.Duration) (cancels []context.CancelCaus
 	return cancels
 }
 
-// cancelReads cancels the reads that have been open for at least the given time.
-func (inst *tsdbInstance) cancelReads(age time.Duration, reason string) {
-	cancels := inst.reads.takeCancels(age)
+// cancel cancels the reads that have been open for at least the given time.
+func (o *openReads) cancel(age time.Duration, reason string) {
+	cancels := o.takeCancels(age)
 	if len(cancels) == 0 {
 		return
 	}
-	ing := inst.tenant.ing
+	ing := o.tenant.ing
 	ing.metrics.canceledReads.Add(float64(len(cancels)))
-	ing.log.Warn("open reads canceled", "tenant", inst.tenant.id, "reads", len(cancels), "reason", reason)
+	ing.log.Warn("open reads canceled", "tenant", o.tenant.id, "reads", len(cancels), "reason", reason)
 	for _, cancel := range cancels {
 		cancel(ingesterapi.ErrReadCanceled)
 	}
-}
-
-// interruptUsers cancels all uploads and reads, because the TSDB must close. The caller must not hold
-// tenantDB.mu.
-func (inst *tsdbInstance) interruptUsers() {
-	inst.beginClose()
-	inst.cancelReads(0, "TSDB is closing")
 }

@@ -12,9 +12,7 @@ import (
 
 	"github.com/duramendb/duramen/ingester/writers"
 	"github.com/duramendb/duramen/internal/delta"
-	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/tenant"
 )
 
 // writersLogInterval is the minimum time between two log lines about a tenant's series with several writers.
@@ -96,33 +94,4 @@ func (w *writerWatch) readLabels(ref uint64, builder *labels.ScratchBuilder) lab
 		t.ing.log.Error("reading the labels of a series failed", "tenant", t.id, "err", err)
 	}
 	return labels.EmptyLabels()
-}
-
-// CheckWriters is the health check that warns while series have several writers. It does not name the
-// tenants, because every tenant can see the result.
-func (i *Ingester) CheckWriters() error {
-	tenants := 0
-	for inst := range i.tenants.openInstances() {
-		if inst.appender.writers.count() > 0 {
-			tenants++
-		}
-	}
-	if tenants == 0 {
-		return nil
-	}
-	return health.AsWarning(fmt.Errorf("series have several writers, so their rates are wrong (affected tenants: %d); "+
-		"see the log for examples", tenants))
-}
-
-// Problems reports the selected tenants that have series with several writers.
-func (i *Ingester) Problems(selected tenant.Selection) (problems []tenant.Problem) {
-	for inst := range i.tenants.openInstances() {
-		if w := inst.appender.writers; selected.Has(inst.tenant.id) && w.count() > 0 {
-			problems = append(problems, tenant.Problem{
-				Tenant: inst.tenant.id, Kind: tenant.SeriesConflicts, Reason: "several_writers",
-				Value: float64(w.count()), Example: w.readLabels(w.example.Load(), &labels.ScratchBuilder{}).String(),
-			})
-		}
-	}
-	return problems
 }

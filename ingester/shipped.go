@@ -5,6 +5,7 @@ import (
 	"errors"
 	"math"
 	"slices"
+	"time"
 )
 
 // everythingShipped is a sentinel for the timestamp of a tenant's oldest sample that is not
@@ -18,12 +19,12 @@ const everythingShipped = math.MaxInt64
 //
 // A call takes about one microsecond per tenant. Tenants whose TSDB is closed use their last known
 // value.
-func (i *Ingester) ShippedUpTo() int64 {
-	if errors.Is(i.checkServing(), errStarting) {
+func (f *flusher) ShippedUpTo() int64 {
+	if errors.Is(f.tenants.checkServing(), errStarting) {
 		return 0
 	}
-	lowest := i.now().UnixMilli()
-	for _, t := range i.tenants.all() {
+	lowest := f.now().UnixMilli()
+	for _, t := range f.tenants.all() {
 		lowest = min(lowest, t.refreshShippedUpTo())
 	}
 	return max(0, lowest)
@@ -79,16 +80,30 @@ func (inst *tsdbInstance) oldestInMemory() int64 {
 // SetReadOnly makes the ingester reject or accept new writes. Rejected writes fail with an
 // errkind.Unavailable error. Queries, head compactions and uploads continue. A write that is
 // already running may still succeed.
-func (i *Ingester) SetReadOnly(readOnly bool) { i.readOnly.Store(readOnly) }
+func (f *flusher) SetReadOnly(readOnly bool) { f.readOnly.Store(readOnly) }
+
+// beginPush returns an error if the ingester is read-only. Otherwise the caller must call endPush.
+func (f *flusher) beginPush() error {
+	// Count the push before reading readOnly. If readOnly is set and the count is zero, no further
+	// push can then succeed.
+	f.pushing.Add(1)
+	if f.readOnly.Load() {
+		f.endPush()
+		return unavailable(errReadOnly, time.Second)
+	}
+	return nil
+}
+
+func (f *flusher) endPush() { f.pushing.Add(-1) }
 
 // Unshipped returns the sorted IDs of the tenants that may have samples that are not uploaded to
 // the bucket yet. It also returns the number of write requests in progress, whose tenants may be
 // missing from the list.
-func (i *Ingester) Unshipped() (tenants []string, pushes int) {
+func (f *flusher) Unshipped() (tenants []string, pushes int) {
 	// Read the count first. The samples of a push that has finished by then are visible in its
 	// tenant.
-	pushes = int(i.pushing.Load())
-	for _, t := range i.tenants.all() {
+	pushes = int(f.pushing.Load())
+	for _, t := range f.tenants.all() {
 		if t.refreshShippedUpTo() != everythingShipped {
 			tenants = append(tenants, t.id)
 		}
@@ -99,8 +114,8 @@ func (i *Ingester) Unshipped() (tenants []string, pushes int) {
 
 // UnshippedAtStop returns the tenants that had samples to upload when the service stopped. The result is valid
 // only if StoppedCleanly is true.
-func (i *Ingester) UnshippedAtStop() (tenants []string) {
-	for _, t := range i.tenants.all() {
+func (f *flusher) UnshippedAtStop() (tenants []string) {
+	for _, t := range f.tenants.all() {
 		if !t.inventory.showsAllShipped() {
 			tenants = append(tenants, t.id)
 		}
@@ -113,8 +128,22 @@ func (i *Ingester) UnshippedAtStop() (tenants []string) {
 //
 // Samples with timestamps slightly in the future are not flushed. A tenant can therefore still have
 // data to upload (see Unshipped) after a successful call.
-func (i *Ingester) FlushAll(ctx context.Context) error {
-	tenants, _ := i.Unshipped()
-	_, errs := i.flushEach(ctx, tenants, true)
+func (f *flusher) FlushAll(ctx context.Context) error {
+	tenants, _ := f.Unshipped()
+	_, errs := f.flushEach(ctx, tenants, true)
 	return errors.Join(slices.CompactFunc(errs, errors.Is)...) // Report a cancellation only once.
+}
+
+// newestSample returns the timestamp of the newest sample, or math.MinInt64. After a reset of the head, that
+// sample can be in a block.
+func (inst *tsdbInstance) newestSample() int64 {
+	inHead := max(inst.appender.maxTime.Load(), inst.db.Head().MaxOOOTime())
+	newest := inHead
+	for _, b := range inst.db.Blocks() {
+		// The end of an out-of-order block is rounded up to that of its block range.
+		if last := b.MaxTime() - 1; inHead == math.MinInt64 || last != rangeEnd(inHead) {
+			newest = max(newest, last)
+		}
+	}
+	return newest
 }

@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"sync/atomic"
 	"time"
 
 	"github.com/duramendb/duramen/internal/fsutil"
@@ -17,17 +18,27 @@ const (
 	startTimestampsFile = "start_timestamps"
 	// disabledSTFile replaces startTimestampsFile after a change to false, until the head is flushed.
 	disabledSTFile = "start_timestamps.disabled"
-	// disableSTRetry is the delay after a failure of flushStartTimestamps. Each attempt interrupts writes and reads,
+	// disableSTRetry is the delay after a failed flush. Each attempt interrupts writes and reads,
 	// whereas storing start timestamps for longer does no harm.
 	disableSTRetry = 10 * time.Minute
 )
 
 var errSwitchingST = errors.New("tenant's TSDB is being reopened because the limit start_timestamps has changed")
 
-// applyStartTimestamps reopens the tenant's TSDB if the limit start_timestamps has changed, because
+// startTimestampSwitch applies the changes of one tenant's limit start_timestamps to its TSDB.
+type startTimestampSwitch struct {
+	tenant *tenantDB
+	// switching is set while the TSDB is reopened to apply the limit, until the first attempt has ended.
+	switching atomic.Bool
+	// disableFailedAt is when flush last failed, in milliseconds.
+	disableFailedAt atomic.Int64
+}
+
+// apply reopens the tenant's TSDB if the limit start_timestamps has changed, because
 // Prometheus cannot change the encodings of an open TSDB. It waits briefly for the reopening, so
 // that the writes of a small tenant do not fail.
-func (t *tenantDB) applyStartTimestamps(ctx context.Context) {
+func (s *startTimestampSwitch) apply(ctx context.Context) {
+	t := s.tenant
 	enabled := t.ing.limits.For(t.id).StartTimestamps
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -38,15 +49,15 @@ func (t *tenantDB) applyStartTimestamps(ctx context.Context) {
 
 	closeOld := func(context.Context) error { return inst.closeClean() }
 	if !enabled {
-		if t.ing.now().Sub(time.UnixMilli(t.disableSTFailedAt.Load())).Abs() < disableSTRetry {
+		if t.ing.now().Sub(time.UnixMilli(s.disableFailedAt.Load())).Abs() < disableSTRetry {
 			return
 		}
-		closeOld = inst.flushStartTimestamps
+		closeOld = func(ctx context.Context) error { return s.flush(ctx, inst) }
 	}
 	if !t.restart(inst, closeOld) {
 		return
 	}
-	t.switchingST.Store(true)
+	s.switching.Store(true)
 	t.ing.log.Info("limit start_timestamps changed, reopening tenant's TSDB", "tenant", t.id, "enabled", enabled)
 
 	ctx, cancel := context.WithTimeout(ctx, truncationWait)
@@ -54,16 +65,16 @@ func (t *tenantDB) applyStartTimestamps(ctx context.Context) {
 	_ = t.await(ctx, func() bool { return t.state != tenantReopening }) // The next acquire reports any error.
 }
 
-// flushStartTimestamps closes the TSDB so that it can be opened without start timestamps. A WAL replay would then
+// flush closes the TSDB so that it can be opened without start timestamps. A WAL replay would then
 // drop those of acknowledged samples, but blocks keep them. After a failure, a later write repeats the attempt.
-func (inst *tsdbInstance) flushStartTimestamps(ctx context.Context) (err error) {
-	t := inst.tenant
+func (s *startTimestampSwitch) flush(ctx context.Context, inst *tsdbInstance) (err error) {
+	t := s.tenant
 	defer func() {
 		if err != nil {
-			t.disableSTFailedAt.Store(t.ing.now().UnixMilli())
+			s.disableFailedAt.Store(t.ing.now().UnixMilli())
 		}
 	}()
-	t.trackStartTimestamps(false)
+	s.track(false)
 	if err := inst.flushAndClose(ctx); err != nil {
 		return err
 	}
@@ -73,15 +84,17 @@ func (inst *tsdbInstance) flushStartTimestamps(ctx context.Context) (err error) 
 	return nil
 }
 
-// needsStartTimestamps reports whether the TSDB must be opened with start timestamps. That is the case if the
+// isNeeded reports whether the TSDB must be opened with start timestamps. That is the case if the
 // limit is enabled, or if the WAL may still contain samples from that time.
-func (t *tenantDB) needsStartTimestamps() bool {
+func (s *startTimestampSwitch) isNeeded() bool {
+	t := s.tenant
 	return t.ing.limits.For(t.id).StartTimestamps || fsutil.Exists(filepath.Join(t.dir, startTimestampsFile)) ||
 		fsutil.Exists(filepath.Join(t.dir, disabledSTFile))
 }
 
-// trackStartTimestamps records the value of the limit start_timestamps. It reports each change to false once.
-func (t *tenantDB) trackStartTimestamps(enabled bool) {
+// track records the value of the limit start_timestamps. It reports each change to false once.
+func (s *startTimestampSwitch) track(enabled bool) {
+	t := s.tenant
 	name := filepath.Join(t.dir, startTimestampsFile)
 	var err error
 	if enabled {

@@ -197,7 +197,7 @@ func TestTogglingStartTimestampsLosesNoSamples(t *testing.T) {
 
 		tenant, err := f.tenants.getOrCreate("a")
 		require.NoError(t, err)
-		require.Equal(t, enabled, tenant.needsStartTimestamps(), "the flush must end the use of the encodings")
+		require.Equal(t, enabled, tenant.startTimestamps.isNeeded(), "the flush must end the use of the encodings")
 	}
 }
 

@@ -16,6 +16,14 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
+// reporter is the part of an Ingester that serves statistics about tenants.
+type reporter struct {
+	tenants   *tenantSet
+	deletions *tenantDeletions
+	history   *seriesHistory
+	now       func() time.Time
+}
+
 // TenantStats describes one tenant in the response of GET /ingester/tenants.
 type TenantStats struct {
 	Tenant string `json:"tenant"`
@@ -44,12 +52,12 @@ type TenantStats struct {
 
 // TenantStats returns the statistics of all tenants, sorted by ID. It does not open the TSDBs of
 // idle tenants.
-func (i *Ingester) TenantStats() []TenantStats {
-	all := i.tenants.all()
+func (rp *reporter) TenantStats() []TenantStats {
+	all := rp.tenants.all()
 	out := make([]TenantStats, 0, len(all))
 	for _, t := range all {
-		s := t.stats(i.now())
-		if i.tenantDeletions.checkNotDeleted(t.id) != nil {
+		s := statsOf(t, rp.now())
+		if rp.deletions.checkNotDeleted(t.id) != nil {
 			s.State = "deleting"
 		}
 		out = append(out, s)
@@ -63,19 +71,19 @@ func (i *Ingester) TenantStats() []TenantStats {
 //
 // UserStats returns an errkind.Unavailable error while the ingester is starting or stopping, and an
 // errkind.Gone error if the tenant is marked for deletion.
-func (i *Ingester) UserStats(_ context.Context, tenantID string) (ingesterapi.UserStats, error) {
-	t, err := i.tenantForRead(tenantID)
+func (rp *reporter) UserStats(_ context.Context, tenantID string) (ingesterapi.UserStats, error) {
+	t, err := rp.tenants.forRead(tenantID)
 	if err != nil || t == nil {
 		return ingesterapi.UserStats{}, err
 	}
-	s := t.stats(i.now())
-	ruleRate, _ := t.ruleRate.Add(0, i.now())
+	s := statsOf(t, rp.now())
+	ruleRate, _ := t.ruleRate.Add(0, rp.now())
 	return ingesterapi.UserStats{
 		Series: s.Series, SamplesPerSecond: s.SamplesPerSecond, ResultsPerSecond: ruleRate,
 	}, nil
 }
 
-func (t *tenantDB) stats(now time.Time) TenantStats {
+func statsOf(t *tenantDB, now time.Time) TenantStats {
 	s := TenantStats{Tenant: t.id, State: t.currentState().String()}
 	s.SamplesPerSecond, s.LastAppend = t.rate.Add(0, now)
 	inst := t.tryAcquire()
@@ -98,20 +106,14 @@ func (t *tenantDB) stats(now time.Time) TenantStats {
 	return s
 }
 
-func (t *tenantDB) currentState() tenantState {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.state
-}
-
 // HeadStats returns cardinality statistics of a tenant's TSDB head. The limit argument is the
 // maximum length of each top-N list. All values are zero for an unknown tenant. The values may be
 // up to 30 seconds old, because the TSDB caches them.
 //
 // HeadStats returns an errkind.Unavailable error while the ingester is starting, stopping or
 // reopening the tenant's TSDB.
-func (i *Ingester) HeadStats(ctx context.Context, tenantID string, limit int) (ingesterapi.HeadStats, error) {
-	inst, err := i.acquireForRead(ctx, tenantID)
+func (rp *reporter) HeadStats(ctx context.Context, tenantID string, limit int) (ingesterapi.HeadStats, error) {
+	inst, err := rp.tenants.acquireForRead(ctx, tenantID)
 	if err != nil || inst == nil {
 		return ingesterapi.HeadStats{}, err
 	}
@@ -143,8 +145,8 @@ func toCounts(stats []index.Stat) []ingesterapi.Count {
 
 // TenantsHandler returns the handler for GET /ingester/tenants. The response is {"tenants":
 // [TenantStats, ...]}, sorted by tenant ID. The handler does not open the TSDBs of idle tenants.
-func (i *Ingester) TenantsHandler() http.Handler {
+func (rp *reporter) TenantsHandler() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		errkind.WriteJSON(w, http.StatusOK, map[string][]TenantStats{"tenants": i.TenantStats()})
+		errkind.WriteJSON(w, http.StatusOK, map[string][]TenantStats{"tenants": rp.TenantStats()})
 	})
 }

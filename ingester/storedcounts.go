@@ -41,17 +41,17 @@ func (p *pusher) countCommit() {
 	}
 }
 
-// commitCounts returns how many commits have added samples to each time interval from mint to maxt,
+// between returns how many commits have added samples to each time interval from mint to maxt,
 // inclusive. Queriers compare these counts to check whether a cached query result is still valid.
-func (a *appender) commitCounts(mint, maxt int64) []ingesterapi.CommitCounts {
+func (c *storedCounts) between(tsdbEpoch uint64, mint, maxt int64) []ingesterapi.CommitCounts {
 	if mint > maxt {
 		return []ingesterapi.CommitCounts{}
 	}
 
-	s := ingesterapi.CommitCounts{Life: a.inst.tsdbEpoch, From: ingesterapi.StoredInterval(mint)}
-	s.Counts = make([]uint32, min(ingesterapi.StoredInterval(maxt)-s.From+1, int64(len(a.storedCounts))))
+	s := ingesterapi.CommitCounts{Life: tsdbEpoch, From: ingesterapi.StoredInterval(mint)}
+	s.Counts = make([]uint32, min(ingesterapi.StoredInterval(maxt)-s.From+1, int64(len(c))))
 	for i := range s.Counts {
-		s.Counts[i] = a.storedCounts.counter(s.From + int64(i)).Load()
+		s.Counts[i] = c.counter(s.From + int64(i)).Load()
 	}
 	return []ingesterapi.CommitCounts{s}
 }

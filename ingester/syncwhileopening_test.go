@@ -60,10 +60,10 @@ func TestEmptyTenantDirectoryGetsCreationTime(t *testing.T) {
 	if tenant == nil {
 		tenant = &tenantDB{ing: f.Ingester, id: "a", dir: filepath.Join(f.opts.Dir, "a")}
 	}
-	require.NoError(t, tenant.createDir())
+	require.NoError(t, f.tenantDeletions.createDir(tenant))
 	at := createdAt(tenant.dir)
 	require.Positive(t, at)
 	require.NoError(t, os.Remove(createdAtFile(tenant.dir)))
-	require.NoError(t, tenant.createDir())
+	require.NoError(t, f.tenantDeletions.createDir(tenant))
 	require.Equal(t, at, createdAt(tenant.dir))
 }

@@ -2,8 +2,10 @@ package ingester
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -11,6 +13,7 @@ import (
 	"github.com/duramendb/duramen/ingester/deletions"
 	"github.com/duramendb/duramen/ingester/metadata"
 	"github.com/duramendb/duramen/ingester/shipper"
+	"github.com/duramendb/duramen/ingester/wal"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/internal/ingesterapi"
@@ -66,16 +69,12 @@ type tenantDB struct {
 	shippedUpTo atomic.Int64
 	blocks      *shipper.LocalBlocks // set by the first open; opens never run concurrently
 	deletions   *deletions.Tracker   // set like blocks
-	inventory   inventoryFile
+	inventory   tenantInventory
 	// sealing is set from beginSeal until the first attempt to reopen the TSDB has ended. mu guards changes.
 	sealing atomic.Bool
 	// unsynced is set after a failed WAL sync, until an open has rewritten the newest segments.
-	unsynced atomic.Bool
-	// switchingST is set while the TSDB is reopened to apply the limit start_timestamps, until the
-	// first attempt has ended.
-	switchingST atomic.Bool
-	// disableSTFailedAt is when flushStartTimestamps last failed, in milliseconds.
-	disableSTFailedAt atomic.Int64
+	unsynced        atomic.Bool
+	startTimestamps startTimestampSwitch
 	// empty is the tenant's coverage while the ingester has none of its samples, and nil otherwise. It
 	// is set when the idle TSDB closes, and cleared by the next write. A read that reopens the TSDB does
 	// not clear it. Only tenantSet.setEmpty may change it.
@@ -112,7 +111,7 @@ func (t *tenantDB) acquire(ctx context.Context) (*tsdbInstance, error) {
 				return nil, unavailable(errReopening, time.Second)
 			}
 			continue
-		case t.state == tenantReopening && t.switchingST.Load():
+		case t.state == tenantReopening && t.startTimestamps.switching.Load():
 			return nil, unavailable(errSwitchingST, time.Second)
 		case t.state == tenantReopening:
 			return nil, unavailable(errReopening, time.Second)
@@ -283,7 +282,7 @@ func (t *tenantDB) reopen(ctx context.Context, closeOld func(context.Context) er
 		t.ing.tenants.replays <- struct{}{}
 		inst, err := t.openTSDB(ctx)
 		<-t.ing.tenants.replays
-		t.switchingST.Store(false)
+		t.startTimestamps.switching.Store(false)
 		if err == nil {
 			t.ing.log.Info("TSDB of tenant reopened", "tenant", t.id)
 			t.endTransition(tenantOpen, inst, nil)
@@ -366,4 +365,32 @@ func (t *tenantDB) stop() error {
 	}
 	defer t.endTransition(tenantClosed, nil, nil)
 	return inst.closeClean()
+}
+
+// rescueHead saves a tenant's in-memory samples after the WAL files of its open TSDB were deleted.
+// It compacts the head into blocks, and reopens the TSDB so that writes go to a new WAL. If the
+// compaction fails, the samples are reported as lost when the TSDB is next opened.
+func (t *tenantDB) rescueHead(inst *tsdbInstance) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	closeOld := func(ctx context.Context) error {
+		return errors.Join(os.MkdirAll(filepath.Join(t.dir, wal.DirName), 0o777), inst.flushAndClose(ctx))
+	}
+	if t.restart(inst, closeOld) {
+		t.ing.log.Error(
+			"WAL removed while in use, writing the in-memory samples to blocks and reopening the tenant's TSDB",
+			"tenant", t.id)
+		t.ing.metrics.reopens.Inc()
+	}
+}
+
+// awaitSeal waits until the TSDB is open again, or until ctx is done. The caller must hold mu.
+func (t *tenantDB) awaitSeal(ctx context.Context) error {
+	return t.await(ctx, func() bool { return !t.sealing.Load() || t.stopped })
+}
+
+func (t *tenantDB) currentState() tenantState {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.state
 }

@@ -49,10 +49,12 @@ func deletionMarker(dir string) string { return filepath.Join(dir, "doomed") }
 // directory, in milliseconds since the Unix epoch.
 func createdAtFile(dir string) string { return filepath.Join(dir, "since") }
 
-// tenantDeletions tracks which tenants are being deleted, by caching their deletion marker files
-// from the bucket. It is safe for concurrent use.
+// tenantDeletions reads from the bucket which tenants are being deleted, and applies these
+// deletions on this ingester. It is safe for concurrent use.
 type tenantDeletions struct {
+	ing   *Ingester
 	cache *tenantdeletion.MarkCache // nil if there is no bucket
+	wake  chan struct{}             // wakes run before its next tick
 
 	// marks holds the marks in the bucket, and is nil until they have been read. pending holds the
 	// marks of the tenants whose requests are rejected. Both maps are replaced, never modified.
@@ -61,8 +63,8 @@ type tenantDeletions struct {
 	mu sync.Mutex // serializes reads of the marks
 }
 
-func newTenantDeletions(bkt bucket.Bucket) *tenantDeletions {
-	d := &tenantDeletions{}
+func newTenantDeletions(ing *Ingester, bkt bucket.Bucket) *tenantDeletions {
+	d := &tenantDeletions{ing: ing, wake: make(chan struct{}, 1)}
 	if bkt != nil {
 		d.cache = tenantdeletion.NewMarkCache(bkt)
 	}
@@ -112,45 +114,45 @@ func (i *Ingester) IsDeleting(id string) bool { return i.tenantDeletions.checkNo
 
 // CheckTenantDeletions makes the ingester check the bucket now for tenants that are marked for
 // deletion. The check runs in the background.
-func (i *Ingester) CheckTenantDeletions() { wake(i.deletionWake) }
+func (i *Ingester) CheckTenantDeletions() { wake(i.tenantDeletions.wake) }
 
-// loadDeletionMarkers runs at startup and finds the tenants that were being deleted before the
+// loadMarkers runs at startup and finds the tenants that were being deleted before the
 // restart. Such a tenant has a marker file in its local directory. The ingester rejects requests
 // for these tenants until it has read their current deletion status from the bucket.
-func (i *Ingester) loadDeletionMarkers() {
+func (d *tenantDeletions) loadMarkers() {
 	pending := map[string]tenantdeletion.Mark{}
-	for _, t := range i.tenants.all() {
+	for _, t := range d.ing.tenants.all() {
 		if fsutil.Exists(deletionMarker(t.dir)) {
-			pending[t.id] = tenantdeletion.Mark{DeletionTime: i.now().Unix()}
+			pending[t.id] = tenantdeletion.Mark{DeletionTime: d.ing.now().Unix()}
 		}
 	}
-	i.tenantDeletions.pending.Store(&pending)
+	d.pending.Store(&pending)
 }
 
-// tenantDeletionLoop periodically checks the bucket for tenants that are marked for deletion, and
+// run periodically checks the bucket for tenants that are marked for deletion, and
 // applies these deletions on this ingester. While the bucket is unavailable, the result of the last
 // successful check stays in effect.
-func (i *Ingester) tenantDeletionLoop(ctx context.Context) error {
-	if i.tenantDeletions.cache == nil {
+func (d *tenantDeletions) run(ctx context.Context) error {
+	if d.cache == nil {
 		return nil
 	}
 	for {
-		if err := i.readDeletionMarks(ctx); err != nil && ctx.Err() == nil {
-			i.log.Error("reading tenant deletion marks failed, keeping the last known list of deleted tenants",
+		if err := d.readMarks(ctx); err != nil && ctx.Err() == nil {
+			d.ing.log.Error("reading tenant deletion marks failed, keeping the last known list of deleted tenants",
 				"err", err)
 		}
-		i.removeDeletedTenants()
-		i.flushDeletedTenants(ctx)
+		d.removeFinished()
+		d.flushPending(ctx)
 
 		interval := marksInterval
-		if len(*i.tenantDeletions.pending.Load()) > 0 {
+		if len(*d.pending.Load()) > 0 {
 			interval = pendingInterval
 		}
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-time.After(interval):
-		case <-i.deletionWake:
+		case <-d.wake:
 		}
 	}
 }
@@ -158,26 +160,25 @@ func (i *Ingester) tenantDeletionLoop(ctx context.Context) error {
 // checkUploadAllowed returns an error if the tenant's blocks must not be uploaded because the
 // tenant was deleted. It also fails if the ingester has not yet been able to read the list of
 // deleted tenants from the bucket.
-func (i *Ingester) checkUploadAllowed(ctx context.Context, t *tenantDB) error {
-	if i.tenantDeletions.cache == nil {
+func (d *tenantDeletions) checkUploadAllowed(ctx context.Context, t *tenantDB) error {
+	if d.cache == nil {
 		return nil
 	}
-	if i.tenantDeletions.marks.Load() == nil {
-		if err := i.readDeletionMarks(ctx); err != nil {
+	if d.marks.Load() == nil {
+		if err := d.readMarks(ctx); err != nil {
 			return err
 		}
 	}
-	if i.tenantDeletions.predatesDeletion(t) {
-		return tenantdeletion.Gone(t.id, time.UnixMilli(i.tenantDeletions.finishedAt(t.id)))
+	if d.predatesDeletion(t) {
+		return tenantdeletion.Gone(t.id, time.UnixMilli(d.finishedAt(t.id)))
 	}
 	return nil
 }
 
-// readDeletionMarks reads from the bucket which tenants are marked for deletion. The ingester then
+// readMarks reads from the bucket which tenants are marked for deletion. The ingester then
 // rejects their requests. The marks are also saved on local disk, so that they still apply after a
 // restart during a bucket outage.
-func (i *Ingester) readDeletionMarks(ctx context.Context) error {
-	d := i.tenantDeletions
+func (d *tenantDeletions) readMarks(ctx context.Context) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 
@@ -190,13 +191,14 @@ func (i *Ingester) readDeletionMarks(ctx context.Context) error {
 	d.marks.Store(&marks)
 	pending := maps.Clone(marks)
 	maps.DeleteFunc(pending, func(_ string, m tenantdeletion.Mark) bool { return m.Finished() })
-	for _, t := range i.tenants.all() {
+	for _, t := range d.ing.tenants.all() {
 		if m, marked := marks[t.id]; marked && d.predatesDeletion(t) {
 			pending[t.id] = m // The tenant stays pending until its directory is removed.
 		}
 		_, marked := pending[t.id]
-		if err := t.setDeletionMarker(marked); err != nil {
-			i.log.Error("updating tenant deletion marker on disk failed", "tenant", t.id, "marked", marked, "err", err)
+		if err := setDeletionMarker(t.dir, marked); err != nil {
+			d.ing.log.Error("updating tenant deletion marker on disk failed", "tenant", t.id, "marked", marked,
+				"err", err)
 			if !marked {
 				pending[t.id] = before[t.id] // The next read of the marks retries.
 			}
@@ -205,25 +207,25 @@ func (i *Ingester) readDeletionMarks(ctx context.Context) error {
 
 	for id, m := range pending {
 		if _, known := before[id]; !known {
-			i.log.Warn("tenant marked for deletion, rejecting its writes and queries", "tenant", id,
+			d.ing.log.Warn("tenant marked for deletion, rejecting its writes and queries", "tenant", id,
 				"requested_at", time.Unix(m.DeletionTime, 0).UTC())
 		}
 	}
 	for id := range before {
 		if _, still := pending[id]; !still {
-			i.log.Info("tenant no longer marked for deletion, accepting its writes and queries", "tenant", id)
+			d.ing.log.Info("tenant no longer marked for deletion, accepting its writes and queries", "tenant", id)
 		}
 	}
 	d.pending.Store(&pending)
 	return nil
 }
 
-// setDeletionMarker creates or removes the local file that marks the tenant for deletion. It does
+// setDeletionMarker creates or removes the local file that marks the tenant in dir for deletion. It does
 // nothing if the tenant has no directory on this ingester.
-func (t *tenantDB) setDeletionMarker(marked bool) error {
-	name := deletionMarker(t.dir)
+func setDeletionMarker(dir string, marked bool) error {
+	name := deletionMarker(dir)
 	switch {
-	case marked == fsutil.Exists(name) || !fsutil.Exists(t.dir):
+	case marked == fsutil.Exists(name) || !fsutil.Exists(dir):
 		return nil
 	case marked:
 		return fsutil.WriteFile(name, nil)
@@ -232,45 +234,45 @@ func (t *tenantDB) setDeletionMarker(marked bool) error {
 	}
 }
 
-// flushDeletedTenants uploads the in-memory samples of tenants that are marked for deletion. An
+// flushPending uploads the in-memory samples of tenants that are marked for deletion. An
 // operator may still cancel such a deletion, and the bucket must then have all of the tenant's
 // data.
-func (i *Ingester) flushDeletedTenants(ctx context.Context) {
-	for id := range *i.tenantDeletions.pending.Load() {
-		t := i.tenants.get(id)
-		if t == nil || i.tenantDeletions.predatesDeletion(t) || ctx.Err() != nil ||
+func (d *tenantDeletions) flushPending(ctx context.Context) {
+	for id := range *d.pending.Load() {
+		t := d.ing.tenants.get(id)
+		if t == nil || d.predatesDeletion(t) || ctx.Err() != nil ||
 			t.refreshShippedUpTo() == everythingShipped {
 			continue
 		}
 		if inst := t.tryAcquire(); inst != nil {
-			inst.cancelReads(0, "tenant deletion")
+			inst.reads.cancel(0, "tenant deletion")
 			reading := inst.reads.hasOlder(0)
 			inst.release()
 			if reading {
 				continue // New reads are rejected, so a later round flushes the tenant without waiting.
 			}
 		}
-		if _, err := i.Flush(ctx, id, true); err != nil && ctx.Err() == nil {
-			i.log.Warn("failed to upload the in-memory samples of a tenant that is marked for deletion",
+		if _, err := d.ing.Flush(ctx, id, true); err != nil && ctx.Err() == nil {
+			d.ing.log.Warn("failed to upload the in-memory samples of a tenant that is marked for deletion",
 				"tenant", id, "err", err)
 		}
 	}
 }
 
-// removeDeletedTenants removes the local directories of tenants whose deletion has finished. It
+// removeFinished removes the local directories of tenants whose deletion has finished. It
 // keeps a directory that was created after the deletion, because that belongs to a new tenant with
 // the same ID.
-func (i *Ingester) removeDeletedTenants() {
-	for _, t := range i.tenants.all() {
-		if !i.tenantDeletions.predatesDeletion(t) {
+func (d *tenantDeletions) removeFinished() {
+	for _, t := range d.ing.tenants.all() {
+		if !d.predatesDeletion(t) {
 			continue
 		}
-		if err := i.tenants.remove(t); err != nil {
-			i.log.Error("removing directory of deleted tenant failed", "tenant", t.id, "err", err)
+		if err := d.ing.tenants.remove(t); err != nil {
+			d.ing.log.Error("removing directory of deleted tenant failed", "tenant", t.id, "err", err)
 			continue
 		}
-		i.log.Info("removed directory of deleted tenant", "tenant", t.id)
-		wake(i.deletionWake) // Read the marks again, so that a new tenant with this ID is accepted.
+		d.ing.log.Info("removed directory of deleted tenant", "tenant", t.id)
+		wake(d.wake) // Read the marks again, so that a new tenant with this ID is accepted.
 	}
 }
 
@@ -290,7 +292,7 @@ func (s *tenantSet) remove(t *tenantDB) error {
 
 	to := filepath.Join(s.ing.opts.Dir, deletedPrefix+t.id)
 	// Remove the inventory record first, so that the deletion is not reported as data loss.
-	err := errors.Join(t.removeInventoryRecord(), os.RemoveAll(to))
+	err := errors.Join(t.inventory.remove(), os.RemoveAll(to))
 	if err == nil {
 		err = os.Rename(t.dir, to)
 	}
@@ -306,7 +308,7 @@ func (s *tenantSet) remove(t *tenantDB) error {
 	s.listed, s.generation = nil, 0
 	s.mu.Unlock()
 	err = os.RemoveAll(to)
-	s.ing.countInventoryRecords(0) // A full disk may have room now.
+	s.ing.inventory.count(0) // A full disk may have room now.
 	return err
 }
 
@@ -316,7 +318,7 @@ func (s *tenantSet) remove(t *tenantDB) error {
 // A deleted tenant's ID can be reused. The creation time shows whether a directory belongs to the
 // deleted tenant or to the new one. A directory without a creation time counts as the deleted
 // tenant's.
-func (t *tenantDB) createDir() error {
+func (d *tenantDeletions) createDir(t *tenantDB) error {
 	// A crash may leave an empty directory, which is treated as new.
 	entries, err := os.ReadDir(t.dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -331,7 +333,7 @@ func (t *tenantDB) createDir() error {
 		return err
 	}
 	// The time must be after the last deletion, even if the clocks disagree.
-	at := max(t.ing.now().UnixMilli(), t.ing.tenantDeletions.finishedAt(t.id)+1)
+	at := max(d.ing.now().UnixMilli(), d.finishedAt(t.id)+1)
 	return fsutil.WriteJSON(createdAtFile(t.dir), at)
 }
 

@@ -185,7 +185,7 @@ func TestIdleIngesterMakesTwoBucketRequestsPerMinute(t *testing.T) {
 		require.NoError(t, err)
 		ctx, cancel := context.WithCancel(t.Context())
 		ended := make(chan error, 2)
-		for _, loop := range []func(context.Context) error{i.tenantDeletionLoop, guard.Run} {
+		for _, loop := range []func(context.Context) error{i.tenantDeletions.run, guard.Run} {
 			go func() { ended <- loop(ctx) }()
 			time.Sleep(time.Second / 2) // Keep the two loops from running at the same moment.
 		}
@@ -202,7 +202,7 @@ func TestIdleIngesterMakesTwoBucketRequestsPerMinute(t *testing.T) {
 // TestNewTenantIsNotMistakenForDeletedTenant covers a new tenant with the ID of a deleted one.
 // Removing its directory would lose acknowledged samples.
 func TestNewTenantIsNotMistakenForDeletedTenant(t *testing.T) {
-	d := newTenantDeletions(nil)
+	d := newTenantDeletions(nil, nil)
 	d.marks.Store(&map[string]tenantdeletion.Mark{"a": {FinishedTime: 1}})
 	tenant := &tenantDB{id: "a", dir: filepath.Join(t.TempDir(), "a")}
 	require.False(t, d.predatesDeletion(tenant), "the tenant has no directory yet")

@@ -19,15 +19,15 @@ const maxEntriesPerTenant = 4
 //
 // A tenant without samples stays in the list, because its Coverage describes its deleted blocks.
 // The list includes that Coverage, so that queriers can skip this ingester for such a tenant too.
-func (i *Ingester) Tenants(_ context.Context, since ingesterapi.TenantListVersion) (
+func (rd *reader) Tenants(_ context.Context, since ingesterapi.TenantListVersion) (
 	ingesterapi.TenantList, ingesterapi.Coverage, error,
 ) {
 	// The list is incomplete while the ingester is starting.
-	if err := i.checkServing(); err != nil {
+	if err := rd.tenants.checkServing(); err != nil {
 		return ingesterapi.TenantList{}, ingesterapi.Coverage{}, err
 	}
-	unlisted := ingesterapi.Coverage{Floor: i.firstUse.time.Load(), Stored: []ingesterapi.CommitCounts{}}
-	return i.tenants.listSince(since), unlisted, nil
+	unlisted := ingesterapi.Coverage{Floor: rd.firstUse.time.Load(), Stored: []ingesterapi.CommitCounts{}}
+	return rd.tenants.listSince(since), unlisted, nil
 }
 
 func (s *tenantSet) listSince(since ingesterapi.TenantListVersion) ingesterapi.TenantList {
@@ -72,13 +72,4 @@ func (s *tenantSet) setEmpty(t *tenantDB, held *ingesterapi.Coverage) {
 	if len(s.listed) > maxEntriesPerTenant*len(s.byID) {
 		s.listed, s.generation = nil, 0
 	}
-}
-
-// emptyCoverage returns the coverage of an idle TSDB that has no local blocks. It returns nil if the
-// TSDB has blocks, or if reads must report a loss. The head must have no samples.
-func (inst *tsdbInstance) emptyCoverage() *ingesterapi.Coverage {
-	if len(inst.db.Blocks()) > 0 || len(inst.blocks.Lost()) > 0 || inst.uploader.lossUnrecorded.Load() {
-		return nil
-	}
-	return new(inst.localState())
 }

@@ -49,7 +49,7 @@ func TestTenantsReturnsChangesSinceVersion(t *testing.T) {
 	version.Length = 1000
 	requireChanges(false, "b", "c")
 
-	f.setUnavailable(errStarting)
+	f.tenants.setUnavailable(errStarting)
 	_, _, err := f.Tenants(t.Context(), version)
 	require.ErrorIs(t, err, errStarting)
 }

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -40,9 +41,7 @@ type tenantSet struct {
 	// tenants at once.
 	replays chan struct{}
 
-	// toRefresh and refreshFailing are used only by prepareInventoryRefresh.
-	toRefresh      []*tenantDB
-	refreshFailing bool
+	unavailableErr atomic.Pointer[error] // returned for all requests; nil while the ingester is serving
 
 	mu      sync.Mutex
 	byID    map[string]*tenantDB
@@ -102,7 +101,7 @@ func (s *tenantSet) count() int {
 
 func (s *tenantSet) addLocked(id string) *tenantDB {
 	t := &tenantDB{id: id, dir: filepath.Join(s.ing.opts.Dir, id), ing: s.ing}
-	t.descriptors.tenant = t
+	t.descriptors.tenant, t.inventory.tenant, t.startTimestamps.tenant = t, t, t
 	t.metadata = metadata.NewFamilies(s.ing.opts.Accounts, id)
 	t.inventory.path = filepath.Join(s.ing.opts.InventoryDir, id+inventorySuffix)
 	t.shippedUpTo.Store(everythingShipped)
@@ -160,7 +159,7 @@ func (s *tenantSet) start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := s.ing.checkInventoryCount(len(recorded)); err != nil {
+	if err := s.ing.inventory.checkCount(len(recorded)); err != nil {
 		return err
 	}
 	ids := slices.Compact(slices.Sorted(slices.Values(append(tenantDirs(entries), recorded...))))
@@ -183,7 +182,7 @@ func (s *tenantSet) start(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(openConcurrency)
 	for _, t := range tenants {
-		if isIdle(t.dir) && t.matchesInventory() {
+		if isIdle(t.dir) && t.inventory.matchesDir() {
 			t.reopenAt.Store(s.ing.now().Add(firstRetentionCheck).UnixMilli())
 			continue
 		}
@@ -235,6 +234,42 @@ func (s *tenantSet) stop() error {
 	closing.Wait()
 
 	s.work.Wait()
-	s.ing.countInventoryRecords(0)
+	s.ing.inventory.count(0)
 	return errors.Join(errs...)
+}
+
+// checkServing returns an error of kind Unavailable while the ingester is starting or stopping.
+func (s *tenantSet) checkServing() error {
+	if err := s.unavailableErr.Load(); err != nil {
+		return *err
+	}
+	return nil
+}
+
+// setUnavailable makes all requests fail with the given reason.
+func (s *tenantSet) setUnavailable(reason error) {
+	err := unavailable(reason, time.Second)
+	s.unavailableErr.Store(&err)
+}
+
+// forRead returns the tenant for a read request, or nil if the tenant is unknown. It returns
+// an error if the ingester is not serving or the tenant is marked for deletion.
+func (s *tenantSet) forRead(tenantID string) (*tenantDB, error) {
+	if err := s.checkServing(); err != nil {
+		return nil, err
+	}
+	if err := s.ing.tenantDeletions.checkNotDeleted(tenantID); err != nil {
+		return nil, err
+	}
+	return s.get(tenantID), nil
+}
+
+// acquireForRead acquires a handle on a tenant's TSDB, and opens the TSDB if necessary. It returns
+// nil for an unknown tenant. The caller must release the handle.
+func (s *tenantSet) acquireForRead(ctx context.Context, tenantID string) (*tsdbInstance, error) {
+	t, err := s.forRead(tenantID)
+	if err != nil || t == nil {
+		return nil, err
+	}
+	return t.acquire(ctx)
 }

@@ -15,9 +15,9 @@ import (
 // TenantUnshipped returns an errkind.Unavailable error while the ingester is starting or stopping,
 // or while the TSDB is being opened. It returns an errkind.Gone error if the tenant is marked for
 // deletion.
-func (i *Ingester) TenantUnshipped(tenantID string) (ingesterapi.Unshipped, error) {
+func (rp *reporter) TenantUnshipped(tenantID string) (ingesterapi.Unshipped, error) {
 	u := ingesterapi.Unshipped{Blocks: []ingesterapi.LocalBlock{}, Corrupt: []ingesterapi.LocalBlock{}}
-	t, err := i.tenantForRead(tenantID)
+	t, err := rp.tenants.forRead(tenantID)
 	if err != nil || t == nil {
 		return u, err
 	}

@@ -49,7 +49,7 @@ func TestTenantUnshipped(t *testing.T) {
 	u = unshipped()
 	require.Zero(t, u.Memory, "a restart must not make samples unshipped again: %+v", u)
 
-	f.setUnavailable(errStopping)
+	f.tenants.setUnavailable(errStopping)
 	_, err = f.TenantUnshipped("a")
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 }

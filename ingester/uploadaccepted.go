@@ -38,15 +38,15 @@ type tenantUpload struct {
 // A flush must not make the ingester reject current samples. It therefore waits until the timestamps of
 // future samples have passed. If receivesWrites is true, it also waits for the late samples that a
 // tenant's out-of-order window would not cover afterwards, which takes up to 1 hour.
-func (i *Ingester) UploadAccepted(ctx context.Context, receivesWrites bool, observe func(error)) (int64, error) {
-	if err := i.checkServing(); err != nil {
+func (f *flusher) UploadAccepted(ctx context.Context, receivesWrites bool, observe func(error)) (int64, error) {
+	if err := f.tenants.checkServing(); err != nil {
 		return 0, err
 	}
 	var pending []*tenantUpload
-	for _, t := range i.tenants.all() {
+	for _, t := range f.tenants.all() {
 		u := &tenantUpload{tenant: t, newest: math.MaxInt64}
 		if receivesWrites {
-			u.notBefore = time.Now().Add(blockRange/2 - i.limits.For(t.id).OutOfOrderTimeWindow)
+			u.notBefore = time.Now().Add(blockRange/2 - f.limits.For(t.id).OutOfOrderTimeWindow)
 		}
 		pending = append(pending, u)
 	}
@@ -150,18 +150,4 @@ func (u *tenantUpload) logDelay(reason string) {
 		u.tenant.ing.log.Warn("tenant delays the upload for a change of the ring", "tenant", u.tenant.id,
 			"reason", reason)
 	}
-}
-
-// newestSample returns the timestamp of the newest sample, or math.MinInt64. After a reset of the head, that
-// sample can be in a block.
-func (inst *tsdbInstance) newestSample() int64 {
-	inHead := max(inst.appender.maxTime.Load(), inst.db.Head().MaxOOOTime())
-	newest := inHead
-	for _, b := range inst.db.Blocks() {
-		// The end of an out-of-order block is rounded up to that of its block range.
-		if last := b.MaxTime() - 1; inHead == math.MinInt64 || last != rangeEnd(inHead) {
-			newest = max(newest, last)
-		}
-	}
-	return newest
 }

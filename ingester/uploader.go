@@ -30,7 +30,7 @@ func newUploader(inst *tsdbInstance) *uploader {
 // TSDB or stopping the ingester cancels the upload.
 func (u *uploader) ship(ctx context.Context) error {
 	ing := u.tenant.ing
-	if err := ing.checkUploadAllowed(ctx, u.tenant); err != nil {
+	if err := ing.tenantDeletions.checkUploadAllowed(ctx, u.tenant); err != nil {
 		return err
 	}
 

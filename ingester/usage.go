@@ -39,12 +39,12 @@ type TenantUsage struct {
 //
 // To show growth, each entry also has the series count at an earlier time. The "ago" argument
 // specifies roughly how far to look back, and the "since" result is the exact time used.
-func (i *Ingester) Usage(
+func (rp *reporter) Usage(
 	ctx context.Context, selected tenant.Selection, ago time.Duration, label string,
 ) (since time.Time, all []TenantUsage, _ error) {
-	now := i.now()
-	since, before := i.maintenance.history.countsAgo(now, ago)
-	for _, t := range i.tenants.all() {
+	now := rp.now()
+	since, before := rp.history.countsAgo(now, ago)
+	for _, t := range rp.tenants.all() {
 		if !selected.Has(t.id) {
 			continue
 		}
