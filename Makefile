@@ -62,11 +62,11 @@ SLOW := ^($(shell grep -v '^\#' test/suites/slow.txt | paste -s -d '|' -))$$
 # SERIAL matches the packages that are never tested with the race detector, which would make them ten
 # times slower. They are either single-threaded, or the tests of their callers run their goroutines
 # under the race detector. The suite membership runs the simulation with the race detector.
-SERIAL := /duramen/(test/(bench|integration|protocolmodel|simulation)|deploy|internal/ingesterapi|distributor/(remotewrite|exposition|influx|otlp|protocost)|internal/(regexcost|samplemerge|structure)|chunkstore/(block|blockcheck|rollup|seriesindex|oracle|tombstone)|compactor/(merge|oracle|plan|repair)|querier/eval|ruler/templates|cmd/duramenctl/(backfill|blocks|compaction|compare|convert|downsampled|manifest|query|repair|rulefile|target|tenants|vmimport)|internal/loadtest/(loadledger|loadplan|procstat|seriesgen|writeclient))(/|$$)
+SERIAL := /duramen/(test/(bench|integration|protocolmodel|simulation)|deploy|protocol/ingesterapi|distributor/ingest/(remotewrite|exposition|influx|otlp|protocost)|tenant/inputcost/regexcost|chunkstore/codec/samplemerge|internal/structure|chunkstore/(block|blockcheck|rollup|seriesindex|oracle|tombstone)|compactor/(merge|oracle|plan|repair)|querier/eval|tenant/inputcost/templates|cmd/duramenctl/(backfill|blocks|compaction|compare|convert|downsampled|manifest|query|repair|rulefile|target|tenants|vmimport)|cmd/duramenctl/load/(loadledger|loadplan|procstat|seriesgen|writeclient))(/|$$)
 
 # LARGE matches the concurrent packages whose tests need minutes with the race detector. The suites race and
 # raceunits cover all concurrent packages. Before a merge, only RACE_SMOKE runs, which starts all components.
-LARGE      := /duramen/(cmd/duramen/app|querier|querier/engine|ruler|ruler/alertmanager)$$
+LARGE      := /duramen/(cmd/duramen/app|querier|querier/engine|ruler|alertmanager)$$
 RACE_SMOKE := TestThreeNodeCluster|TestOneProcessPerRole|TestDedicatedRuler|TestScrapesDoNotBlockOtherWork
 
 test: build $(if $(FULL),tools) ## run the short tests and a smoke test (FULL=1: the full forms, and all end-to-end tests)

@@ -16,14 +16,13 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/duramendb/duramen/admin/datahealth"
-	"github.com/duramendb/duramen/chunkstore/bucket/identity"
+	"github.com/duramendb/duramen/bucket/identity"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/compactor"
 	"github.com/duramendb/duramen/compactor/packestimate"
 	"github.com/duramendb/duramen/distributor"
 	"github.com/duramendb/duramen/ingester"
 	"github.com/duramendb/duramen/internal/health"
-	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/querier/activity"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/gossip"
@@ -31,6 +30,7 @@ import (
 	"github.com/duramendb/duramen/ring/peersync"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/tenant/auth"
+	"github.com/duramendb/duramen/tenant/budget/memaccount"
 )
 
 // Process describes the running Duramen process to the status API: its instance ID and the

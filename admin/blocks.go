@@ -10,7 +10,7 @@ import (
 	"github.com/duramendb/duramen/compactor"
 	"github.com/duramendb/duramen/compactor/plan"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/memberrpc"
 	"github.com/duramendb/duramen/ring/record"

@@ -10,10 +10,10 @@ import (
 
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/internal/health"
-	"github.com/duramendb/duramen/internal/httpserver"
-	"github.com/duramendb/duramen/internal/memory"
+	"github.com/duramendb/duramen/protocol/httpserver"
 	"github.com/duramendb/duramen/ring/gossip"
 	"github.com/duramendb/duramen/ring/memberrpc"
+	"github.com/duramendb/duramen/tenant/budget/memory"
 )
 
 // These constants name the health checks that affect the cluster health summary. For example, a

@@ -9,11 +9,11 @@ import (
 	"github.com/duramendb/duramen/compactor/lending"
 	"github.com/duramendb/duramen/compactor/plan"
 	"github.com/duramendb/duramen/compactor/repair"
-	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/rpc/grpcpool"
 	"github.com/duramendb/duramen/internal/settings/bytesize"
 	"github.com/duramendb/duramen/internal/settings/duration"
 	"github.com/duramendb/duramen/internal/wallclock"
+	"github.com/duramendb/duramen/tenant/budget/memory"
 )
 
 // Config holds the settings of the compactor.

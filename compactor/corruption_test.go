@@ -22,15 +22,15 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/bucket"
 	"github.com/duramendb/duramen/chunkstore/block"
-	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/indexbuild"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/reader"
 	"github.com/duramendb/duramen/compactor/plan"
 	"github.com/duramendb/duramen/compactor/repair"
-	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/budget/memory"
 	"github.com/duramendb/duramen/test/blockgen"
 	"github.com/duramendb/duramen/test/samples"
 )

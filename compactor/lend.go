@@ -13,8 +13,8 @@ import (
 	"github.com/duramendb/duramen/compactor/lending"
 	"github.com/duramendb/duramen/compactor/merge"
 	"github.com/duramendb/duramen/compactor/plan"
-	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/tenant/budget/memory"
 )
 
 const (

@@ -14,12 +14,12 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
+	"github.com/duramendb/duramen/bucket"
 	"github.com/duramendb/duramen/chunkstore/block"
-	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/compactor/lending"
 	"github.com/duramendb/duramen/compactor/merge"
-	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/rpc/grpcpool"
+	"github.com/duramendb/duramen/tenant/budget/memory"
 	"github.com/duramendb/duramen/test/poll"
 )
 

@@ -12,9 +12,9 @@ import (
 	"github.com/klauspost/compress/gzip"
 	"github.com/klauspost/compress/zstd"
 
-	"github.com/duramendb/duramen/distributor/remotewrite"
+	"github.com/duramendb/duramen/distributor/ingest/remotewrite"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/inflight"
+	"github.com/duramendb/duramen/tenant/budget/inflight"
 )
 
 const (

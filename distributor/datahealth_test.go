@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/distributor/clients"
-	"github.com/duramendb/duramen/distributor/remotewrite"
+	"github.com/duramendb/duramen/distributor/ingest/remotewrite"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/cputime"
 )

@@ -9,7 +9,7 @@ import (
 
 	"github.com/duramendb/duramen/distributor/hapair"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 )
 
 // deduplicator drops the samples of HA replicas that are not leaders. It runs after the resolver.

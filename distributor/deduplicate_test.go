@@ -22,8 +22,8 @@ import (
 
 	"github.com/duramendb/duramen/distributor/haaudit"
 	"github.com/duramendb/duramen/distributor/hapair"
-	"github.com/duramendb/duramen/distributor/remotewrite"
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/distributor/ingest/remotewrite"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 	"github.com/duramendb/duramen/ring/memberrpc"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/faketime"

@@ -26,11 +26,11 @@ import (
 	"github.com/duramendb/duramen/distributor/hapair"
 	"github.com/duramendb/duramen/distributor/tenantcache"
 	"github.com/duramendb/duramen/internal/health"
-	"github.com/duramendb/duramen/internal/inflight"
-	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/settings/bytesize"
-	"github.com/duramendb/duramen/internal/writestatus"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
+	"github.com/duramendb/duramen/protocol/writestatus"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/budget/inflight"
 )
 
 // Config holds the operator settings of the distributor.

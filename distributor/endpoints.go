@@ -5,7 +5,7 @@ import (
 	"net/http"
 	"strings"
 
-	"github.com/duramendb/duramen/distributor/remotewrite"
+	"github.com/duramendb/duramen/distributor/ingest/remotewrite"
 	"github.com/duramendb/duramen/internal/errkind"
 )
 

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/distributor/clients"
-	"github.com/duramendb/duramen/distributor/remotewrite"
+	"github.com/duramendb/duramen/distributor/ingest/remotewrite"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/tenant"
 )

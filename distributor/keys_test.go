@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/distributor/remotewrite"
+	"github.com/duramendb/duramen/distributor/ingest/remotewrite"
 )
 
 func TestRefKeyDependsOnSymbolsOrderAndCount(t *testing.T) {

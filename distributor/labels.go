@@ -10,8 +10,8 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 
 	"github.com/duramendb/duramen/distributor/hapair"
-	"github.com/duramendb/duramen/distributor/remotewrite"
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/distributor/ingest/remotewrite"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 )
 
 // labeler turns the received labels of a payload's series into stored labels.

@@ -10,7 +10,7 @@ import (
 	"github.com/prometheus/prometheus/model/value"
 
 	"github.com/duramendb/duramen/distributor/tenantcache"
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 )
 
 // This file finds the received series that relabeling merges into one stored series. The received series that

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 )
 
 const (

@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 )
 
 // forwarder is the last stage of a write. It pushes the filtered batch, and caches the references that the

@@ -4,8 +4,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/perminute"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 )
 
 // maxKeptExample is the maximum length in bytes of the text that the distributor logs or keeps in

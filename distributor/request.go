@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/tracing"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 )
 
 // maxPooledBytes is the size above which a request is not returned to the pool. This keeps a single

@@ -6,9 +6,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/duramendb/duramen/distributor/remotewrite"
+	"github.com/duramendb/duramen/distributor/ingest/remotewrite"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/inflight"
+	"github.com/duramendb/duramen/tenant/budget/inflight"
 )
 
 // ByteOrderMark starts the UTF-8 files of some Windows tools. Text formats must skip it.

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/duramendb/duramen/distributor/remotewrite"
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/distributor/ingest/remotewrite"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 )
 
 // Counts holds the numbers of float samples, histogram samples and exemplars.

@@ -13,14 +13,14 @@ import (
 	"github.com/prometheus/prometheus/config"
 	"github.com/prometheus/prometheus/tsdb"
 
-	"github.com/duramendb/duramen/ingester/activeseries"
+	"github.com/duramendb/duramen/ingester/disk/recovery"
+	"github.com/duramendb/duramen/ingester/head/activeseries"
+	"github.com/duramendb/duramen/ingester/head/serieslimit"
+	"github.com/duramendb/duramen/ingester/head/tsdbmetrics"
 	"github.com/duramendb/duramen/ingester/origins"
-	"github.com/duramendb/duramen/ingester/recovery"
-	"github.com/duramendb/duramen/ingester/serieslimit"
-	"github.com/duramendb/duramen/ingester/tsdbmetrics"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/tracing"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 )
 
 // appender owns all writes to the head of one TSDB. Its other users, such as the head compactor, call its methods

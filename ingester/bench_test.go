@@ -11,9 +11,9 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 )
 

@@ -14,9 +14,9 @@ import (
 	"github.com/prometheus/prometheus/tsdb"
 	"github.com/prometheus/prometheus/tsdb/index"
 
-	"github.com/duramendb/duramen/ingester/tsdbquery"
+	"github.com/duramendb/duramen/ingester/head/tsdbquery"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 )
 
 // cancelCheckInterval is the number of series or label values between two checks of the context.

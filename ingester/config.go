@@ -13,13 +13,13 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"github.com/prometheus/prometheus/util/compression"
 
-	"github.com/duramendb/duramen/ingester/serieslimit"
-	"github.com/duramendb/duramen/internal/memaccount"
-	"github.com/duramendb/duramen/internal/memory"
+	"github.com/duramendb/duramen/ingester/head/serieslimit"
 	"github.com/duramendb/duramen/internal/settings/bytesize"
 	"github.com/duramendb/duramen/internal/settings/duration"
 	"github.com/duramendb/duramen/internal/tracing"
 	"github.com/duramendb/duramen/internal/wallclock"
+	"github.com/duramendb/duramen/tenant/budget/memaccount"
+	"github.com/duramendb/duramen/tenant/budget/memory"
 )
 
 const (

@@ -12,9 +12,9 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
-	"github.com/duramendb/duramen/ingester/activeseries"
-	"github.com/duramendb/duramen/ingester/recovery"
-	"github.com/duramendb/duramen/ingester/wal"
+	"github.com/duramendb/duramen/ingester/disk/recovery"
+	"github.com/duramendb/duramen/ingester/disk/wal"
+	"github.com/duramendb/duramen/ingester/head/activeseries"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/tenant"
 )

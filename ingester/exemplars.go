@@ -11,8 +11,8 @@ import (
 	"github.com/prometheus/prometheus/storage"
 
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/internal/matchfilter"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
+	"github.com/duramendb/duramen/tenant/inputcost/matchfilter"
 )
 
 // These are the values of the reason label for dropped exemplars. A dropped exemplar never fails a

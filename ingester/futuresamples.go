@@ -12,7 +12,7 @@ import (
 	"github.com/prometheus/prometheus/tsdb"
 
 	"github.com/duramendb/duramen/chunkstore/block"
-	"github.com/duramendb/duramen/ingester/recovery"
+	"github.com/duramendb/duramen/ingester/disk/recovery"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/tenant"
 )

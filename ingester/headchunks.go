@@ -9,7 +9,7 @@ import (
 	"github.com/prometheus/prometheus/tsdb"
 	"github.com/prometheus/prometheus/tsdb/chunks"
 
-	"github.com/duramendb/duramen/ingester/wal"
+	"github.com/duramendb/duramen/ingester/disk/wal"
 )
 
 // guardChunkFiles keeps pushes from creating the first head chunk file during the next head truncation. The

@@ -11,7 +11,7 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunks"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingester/wal"
+	"github.com/duramendb/duramen/ingester/disk/wal"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/test/poll"
 )

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/duramendb/duramen/ingester/serieslimit"
+	"github.com/duramendb/duramen/ingester/head/serieslimit"
 )
 
 const (

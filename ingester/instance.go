@@ -7,10 +7,10 @@ import (
 
 	"github.com/prometheus/prometheus/tsdb"
 
-	"github.com/duramendb/duramen/ingester/recovery"
-	"github.com/duramendb/duramen/ingester/serieslimit"
+	"github.com/duramendb/duramen/ingester/disk/recovery"
+	"github.com/duramendb/duramen/ingester/head/serieslimit"
+	"github.com/duramendb/duramen/ingester/head/tsdbquery"
 	"github.com/duramendb/duramen/ingester/shipper"
-	"github.com/duramendb/duramen/ingester/tsdbquery"
 	"github.com/duramendb/duramen/internal/fsutil"
 )
 

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/ingester/wal"
+	"github.com/duramendb/duramen/ingester/disk/wal"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/tenant"

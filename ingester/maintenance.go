@@ -9,7 +9,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/bucket"
 	"github.com/duramendb/duramen/chunkstore/metricmetadata"
 	"github.com/duramendb/duramen/ingester/shipper"
 	"github.com/duramendb/duramen/internal/service"

@@ -7,7 +7,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 )
 
 const (

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/internal/health"
-	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/tracing"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 )
 
 // Push stores a batch of samples for one tenant, and writes the outcome to r. The content of r is

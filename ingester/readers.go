@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 )
 
 // maxReadOverlap is how long a read may stay open during a head compaction of its tenant.

@@ -14,7 +14,7 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunks"
 
 	"github.com/duramendb/duramen/chunkstore/tombstone"
-	"github.com/duramendb/duramen/ingester/tsdbquery"
+	"github.com/duramendb/duramen/ingester/head/tsdbquery"
 	"github.com/duramendb/duramen/internal/errkind"
 )
 

@@ -10,8 +10,8 @@ import (
 	"github.com/prometheus/prometheus/storage"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/internal/samplemerge"
+	"github.com/duramendb/duramen/chunkstore/codec/samplemerge"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 	"github.com/duramendb/duramen/test/cputime"
 )
 

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/duramendb/duramen/ingester/activeseries"
+	"github.com/duramendb/duramen/ingester/head/activeseries"
 )
 
 const (

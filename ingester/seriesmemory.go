@@ -6,8 +6,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/budget/memory"
 )
 
 // shareMaxAge is how long a result of seriesMemory.Share is reused. Computing it visits all tenants.

@@ -7,7 +7,7 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/storage"
 
-	"github.com/duramendb/duramen/ingester/serieslimit"
+	"github.com/duramendb/duramen/ingester/head/serieslimit"
 )
 
 // minCommitElements is the number of histogram buckets, spans and bounds that one commit may always

@@ -11,8 +11,8 @@ import (
 	"github.com/prometheus/prometheus/storage"
 
 	"github.com/duramendb/duramen/ingester/writers"
-	"github.com/duramendb/duramen/internal/delta"
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/protocol/delta"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 )
 
 // writersLogInterval is the minimum time between two log lines about a tenant's series with several writers.

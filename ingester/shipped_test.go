@@ -10,10 +10,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/ingester/disk/wal"
 	"github.com/duramendb/duramen/ingester/shipper"
-	"github.com/duramendb/duramen/ingester/wal"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 )
 
 // TestShippedUpTo follows samples from the head to the bucket. ShippedUpTo must never be later than

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/duramendb/duramen/ingester/recovery"
+	"github.com/duramendb/duramen/ingester/disk/recovery"
 )
 
 // minSnapshotBytes is the size of the logs from which a head is saved at shutdown. Smaller logs are replayed faster

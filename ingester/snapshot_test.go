@@ -17,9 +17,9 @@ import (
 	"github.com/prometheus/prometheus/tsdb/tsdbutil"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingester/recovery"
-	"github.com/duramendb/duramen/ingester/wal"
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/ingester/disk/recovery"
+	"github.com/duramendb/duramen/ingester/disk/wal"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/cputime"
 	"github.com/duramendb/duramen/test/testseed"

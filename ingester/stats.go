@@ -13,7 +13,7 @@ import (
 	"github.com/prometheus/prometheus/tsdb/index"
 
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 )
 
 // reporter is the part of an Ingester that serves statistics about tenants.

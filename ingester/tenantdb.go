@@ -11,14 +11,14 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/ingester/deletions"
+	"github.com/duramendb/duramen/ingester/disk/wal"
 	"github.com/duramendb/duramen/ingester/metadata"
 	"github.com/duramendb/duramen/ingester/shipper"
-	"github.com/duramendb/duramen/ingester/wal"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/health"
-	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/perminute"
 	"github.com/duramendb/duramen/internal/tracing"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 )
 
 // tenantState is the lifecycle state of a tenant's TSDB.

@@ -15,12 +15,12 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/chunkstore/bucket/identity"
+	"github.com/duramendb/duramen/bucket"
+	"github.com/duramendb/duramen/bucket/identity"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 	"github.com/duramendb/duramen/test/faketime"
 	"github.com/duramendb/duramen/test/faultbucket"
 )

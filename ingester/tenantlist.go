@@ -6,7 +6,7 @@ import (
 	"math/rand/v2"
 	"slices"
 
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 )
 
 // maxEntriesPerTenant bounds the length of the tenant list. A longer list is rebuilt, and each querier

@@ -9,8 +9,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingester/recovery"
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/ingester/disk/recovery"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 )
 
 func (f *fixture) pushAs(tenantID string) {

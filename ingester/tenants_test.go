@@ -20,11 +20,11 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/bucket"
+	"github.com/duramendb/duramen/ingester/disk/wal"
 	"github.com/duramendb/duramen/ingester/shipper"
-	"github.com/duramendb/duramen/ingester/wal"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 )
 

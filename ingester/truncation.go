@@ -5,7 +5,7 @@ import (
 	"math"
 	"time"
 
-	"github.com/duramendb/duramen/ingester/serieslimit"
+	"github.com/duramendb/duramen/ingester/head/serieslimit"
 )
 
 // This file has the steps of a head compaction that must not overlap an append.

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 )
 
 // TenantUnshipped describes the samples and blocks of a tenant that may not have been uploaded to

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/duramendb/duramen/ingester/activeseries"
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/ingester/head/activeseries"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 )
 

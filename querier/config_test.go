@@ -7,7 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/memory"
+	"github.com/duramendb/duramen/tenant/budget/memory"
 )
 
 func TestConfig(t *testing.T) {

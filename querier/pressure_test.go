@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/memory"
+	"github.com/duramendb/duramen/tenant/budget/memory"
 	"github.com/duramendb/duramen/test/querytest"
 )
 

@@ -7,9 +7,9 @@ import (
 	"github.com/prometheus/prometheus/model/rulefmt"
 	"github.com/prometheus/prometheus/promql/parser"
 
-	"github.com/duramendb/duramen/internal/admission"
-	"github.com/duramendb/duramen/internal/memaccount"
-	"github.com/duramendb/duramen/ruler/rulememory"
+	"github.com/duramendb/duramen/tenant/budget/admission"
+	"github.com/duramendb/duramen/tenant/budget/memaccount"
+	"github.com/duramendb/duramen/tenant/budget/rulememory"
 )
 
 const (

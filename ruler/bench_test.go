@@ -19,7 +19,7 @@ import (
 	"github.com/prometheus/prometheus/storage"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/writestatus"
+	"github.com/duramendb/duramen/protocol/writestatus"
 	"github.com/duramendb/duramen/ruler/rulestore"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/cputime"

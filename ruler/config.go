@@ -8,9 +8,9 @@ import (
 
 	"github.com/prometheus/prometheus/promql/parser"
 
-	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/internal/settings/duration"
 	"github.com/duramendb/duramen/ruler/crashloop"
+	"github.com/duramendb/duramen/tenant/budget/memaccount"
 )
 
 // Config holds the settings of the ruler. RegisterFlags documents the settings that operators can

@@ -10,7 +10,7 @@ import (
 	"github.com/prometheus/prometheus/storage"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/delta"
+	"github.com/duramendb/duramen/protocol/delta"
 	"github.com/duramendb/duramen/test/faketime"
 )
 

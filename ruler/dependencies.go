@@ -11,7 +11,7 @@ import (
 	"github.com/prometheus/prometheus/model/rulefmt"
 	"github.com/prometheus/prometheus/promql/parser"
 
-	"github.com/duramendb/duramen/internal/matchfilter"
+	"github.com/duramendb/duramen/tenant/inputcost/matchfilter"
 )
 
 // maxInputs limits the number of dependencies that are stored for one rule. Without a limit, memory

@@ -28,12 +28,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/internal/service"
-	"github.com/duramendb/duramen/internal/writestatus"
+	"github.com/duramendb/duramen/protocol/writestatus"
 	"github.com/duramendb/duramen/ruler/crashloop"
 	"github.com/duramendb/duramen/ruler/rulestore"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/budget/memaccount"
 )
 
 const (

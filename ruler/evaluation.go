@@ -15,14 +15,14 @@ import (
 	"github.com/prometheus/prometheus/rules"
 	"github.com/prometheus/prometheus/storage"
 
-	"github.com/duramendb/duramen/internal/delta"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/incomplete"
-	"github.com/duramendb/duramen/internal/memaccount"
+	"github.com/duramendb/duramen/protocol/delta"
+	"github.com/duramendb/duramen/protocol/incomplete"
 	"github.com/duramendb/duramen/ruler/crashloop"
-	"github.com/duramendb/duramen/ruler/rulememory"
-	"github.com/duramendb/duramen/ruler/templates"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/budget/memaccount"
+	"github.com/duramendb/duramen/tenant/budget/rulememory"
+	"github.com/duramendb/duramen/tenant/inputcost/templates"
 )
 
 const (

@@ -8,7 +8,7 @@ import (
 	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/rules"
 
-	"github.com/duramendb/duramen/internal/memaccount"
+	"github.com/duramendb/duramen/tenant/budget/memaccount"
 )
 
 // alertKeyFunc returns a hash function that has the same value for an alert and for its input series. It

@@ -13,7 +13,7 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/writestatus"
+	"github.com/duramendb/duramen/protocol/writestatus"
 	"github.com/duramendb/duramen/test/faketime"
 	"github.com/duramendb/duramen/test/poll"
 )

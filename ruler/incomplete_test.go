@@ -13,7 +13,7 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/incomplete"
+	"github.com/duramendb/duramen/protocol/incomplete"
 	"github.com/duramendb/duramen/test/faketime"
 )
 

@@ -11,8 +11,8 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/incomplete"
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/protocol/incomplete"
 	"github.com/duramendb/duramen/test/faketime"
 )
 

@@ -12,11 +12,11 @@ import (
 	"github.com/prometheus/prometheus/promql/parser/posrange"
 	"github.com/prometheus/prometheus/rules"
 
-	"github.com/duramendb/duramen/internal/admission"
-	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/ruler/crashloop"
 	"github.com/duramendb/duramen/ruler/rulestore"
-	"github.com/duramendb/duramen/ruler/templates"
+	"github.com/duramendb/duramen/tenant/budget/admission"
+	"github.com/duramendb/duramen/tenant/budget/memaccount"
+	"github.com/duramendb/duramen/tenant/inputcost/templates"
 )
 
 // definition is one version of a rule group's configuration. It takes effect at the time in its

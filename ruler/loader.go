@@ -11,8 +11,8 @@ import (
 	"github.com/prometheus/prometheus/rules"
 
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/memaccount"
-	"github.com/duramendb/duramen/ruler/rulememory"
+	"github.com/duramendb/duramen/tenant/budget/memaccount"
+	"github.com/duramendb/duramen/tenant/budget/rulememory"
 )
 
 // loader holds the definitions of a rule group and the rules that are loaded from them, and charges

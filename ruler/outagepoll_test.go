@@ -9,7 +9,7 @@ import (
 	"github.com/prometheus/prometheus/rules"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/writestatus"
+	"github.com/duramendb/duramen/protocol/writestatus"
 )
 
 // TestDistributorStartDuringPollIsNoOutage polls twice. The second poll reports the time since

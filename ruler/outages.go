@@ -9,7 +9,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/timecmp"
-	"github.com/duramendb/duramen/internal/writestatus"
+	"github.com/duramendb/duramen/protocol/writestatus"
 )
 
 const (

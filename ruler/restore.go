@@ -12,10 +12,10 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/incomplete"
-	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/internal/timecmp"
-	"github.com/duramendb/duramen/ruler/rulememory"
+	"github.com/duramendb/duramen/protocol/incomplete"
+	"github.com/duramendb/duramen/tenant/budget/memaccount"
+	"github.com/duramendb/duramen/tenant/budget/rulememory"
 )
 
 // outageTolerance is the maximum age of an ALERTS_FOR_STATE sample from which the state of an alert

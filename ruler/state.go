@@ -8,9 +8,9 @@ import (
 
 	v1 "github.com/prometheus/prometheus/web/api/v1"
 
-	"github.com/duramendb/duramen/internal/admission"
-	"github.com/duramendb/duramen/internal/memaccount"
-	"github.com/duramendb/duramen/ruler/rulememory"
+	"github.com/duramendb/duramen/tenant/budget/admission"
+	"github.com/duramendb/duramen/tenant/budget/memaccount"
+	"github.com/duramendb/duramen/tenant/budget/rulememory"
 )
 
 // TenantState is the evaluation state of a tenant's rules on all rulers.

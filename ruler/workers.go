@@ -7,10 +7,10 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"github.com/duramendb/duramen/internal/admission"
-	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/ruler/crashloop"
-	"github.com/duramendb/duramen/ruler/rulememory"
+	"github.com/duramendb/duramen/tenant/budget/admission"
+	"github.com/duramendb/duramen/tenant/budget/memaccount"
+	"github.com/duramendb/duramen/tenant/budget/rulememory"
 )
 
 // These constants control the worker goroutines of a rule group. A worker starts when an evaluation

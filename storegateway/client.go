@@ -16,12 +16,12 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/reader"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/internal/rpc/grpcpool"
-	"github.com/duramendb/duramen/internal/rpc/seriesrpc"
 	"github.com/duramendb/duramen/internal/tracing"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
+	"github.com/duramendb/duramen/protocol/seriesrpc"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/budget/readcost"
 )
 
 // Client is a reader.Source that reads blocks through store-gateways. Any store-gateway can serve

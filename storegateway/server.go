@@ -4,7 +4,7 @@
 // other server.
 //
 // The client never returns a partial result. An incomplete response causes a failover or an error
-// that names the server. Package internal/rpc/seriesrpc defines the protocol.
+// that names the server. Package protocol/seriesrpc defines the protocol.
 package storegateway
 
 import (
@@ -23,15 +23,15 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"google.golang.org/grpc"
 
+	"github.com/duramendb/duramen/chunkstore/codec/packchunk"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/reader"
 	"github.com/duramendb/duramen/chunkstore/rollup"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/internal/packchunk"
-	"github.com/duramendb/duramen/internal/readcost"
-	"github.com/duramendb/duramen/internal/rpc/seriesrpc"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
+	"github.com/duramendb/duramen/protocol/seriesrpc"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/budget/readcost"
 )
 
 var errUnreachable = errors.New("unreachable")

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/distributor/clients"
-	"github.com/duramendb/duramen/internal/writestatus"
+	"github.com/duramendb/duramen/protocol/writestatus"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/tenant/auth"
 )

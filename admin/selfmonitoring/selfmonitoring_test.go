@@ -25,10 +25,10 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/duramendb/duramen/distributor"
-	"github.com/duramendb/duramen/internal/inflight"
-	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/budget/inflight"
 	"github.com/duramendb/duramen/test/faketime"
 )
 

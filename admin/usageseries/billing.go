@@ -14,7 +14,7 @@ import (
 
 	"github.com/duramendb/duramen/admin/usage"
 	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 )
 

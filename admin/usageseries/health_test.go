@@ -29,7 +29,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
 	alerts "github.com/duramendb/duramen/deploy/prometheus"
 	"github.com/duramendb/duramen/distributor/clients"
-	"github.com/duramendb/duramen/internal/writestatus"
+	"github.com/duramendb/duramen/protocol/writestatus"
 	"github.com/duramendb/duramen/ring/memberrpc"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/tenant/auth"

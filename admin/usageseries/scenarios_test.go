@@ -9,7 +9,7 @@ import (
 
 	"github.com/duramendb/duramen/admin/datahealth"
 	"github.com/duramendb/duramen/distributor/clients"
-	"github.com/duramendb/duramen/internal/writestatus"
+	"github.com/duramendb/duramen/protocol/writestatus"
 	"github.com/duramendb/duramen/tenant/auth"
 )
 

@@ -23,7 +23,7 @@ import (
 	"github.com/duramendb/duramen/admin/datahealth"
 	"github.com/duramendb/duramen/admin/usage"
 	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/faketime"
 )

@@ -20,7 +20,7 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/bucket"
 	"github.com/duramendb/duramen/internal/errkind"
 )
 

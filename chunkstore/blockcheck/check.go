@@ -22,8 +22,8 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
+	"github.com/duramendb/duramen/bucket"
 	"github.com/duramendb/duramen/chunkstore/block"
-	"github.com/duramendb/duramen/chunkstore/bucket"
 )
 
 // Summary holds the statistics that Check collected about a block.

@@ -9,8 +9,8 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/block/blockreader"
+	"github.com/duramendb/duramen/chunkstore/codec/packchunk"
 	"github.com/duramendb/duramen/chunkstore/timelist"
-	"github.com/duramendb/duramen/internal/packchunk"
 )
 
 const chunksVersion = 1

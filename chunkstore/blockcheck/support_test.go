@@ -19,9 +19,9 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
+	"github.com/duramendb/duramen/bucket"
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/block/blockreader"
-	"github.com/duramendb/duramen/chunkstore/bucket"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

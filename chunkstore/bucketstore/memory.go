@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/settings/bytesize"
 	"github.com/duramendb/duramen/internal/settings/duration"
+	"github.com/duramendb/duramen/tenant/budget/memory"
 )
 
 // MemoryConfig configures the memory for reading blocks.

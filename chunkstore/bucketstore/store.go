@@ -13,12 +13,12 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/bucket"
 	"github.com/duramendb/duramen/chunkstore/cache"
 	"github.com/duramendb/duramen/chunkstore/indexbuild"
 	"github.com/duramendb/duramen/chunkstore/reader"
-	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/budget/memory"
 )
 
 // Config configures the disk cache and memory budgets for reading blocks.

@@ -9,7 +9,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/memory"
+	"github.com/duramendb/duramen/tenant/budget/memory"
 )
 
 // heapGrowth returns the increase in heap usage caused by fill, whose result is kept alive during

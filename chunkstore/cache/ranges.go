@@ -16,9 +16,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/semaphore"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/bucket"
 	"github.com/duramendb/duramen/internal/parallel"
-	"github.com/duramendb/duramen/internal/readcost"
+	"github.com/duramendb/duramen/tenant/budget/readcost"
 )
 
 // ErrShort indicates that the bucket returned fewer or more bytes than requested. Either the

@@ -12,13 +12,13 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/duramendb/duramen/bucket"
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/blockcheck"
-	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/fsutil"
+	"github.com/duramendb/duramen/tenant/budget/admission"
 )
 
 // objectSizes holds the sizes in bytes of a block's TSDB index and chunk files in the bucket.

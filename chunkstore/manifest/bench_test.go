@@ -7,7 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/bucket"
 )
 
 // BenchmarkAdd measures how the cost of Add grows with the manifest size. It uses an in-memory

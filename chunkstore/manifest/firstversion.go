@@ -9,7 +9,7 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/bucket"
 )
 
 // UnlistedBlockReason identifies the lost ranges of blocks that are in the bucket, but not in the manifest. Each

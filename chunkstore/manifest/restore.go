@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/duramendb/duramen/chunkstore/bucket/versions"
+	"github.com/duramendb/duramen/bucket/versions"
 	"github.com/duramendb/duramen/internal/errkind"
 )
 

@@ -16,7 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/bucket"
 	"github.com/duramendb/duramen/test/cputime"
 	"github.com/duramendb/duramen/test/faketime"
 	"github.com/duramendb/duramen/test/testseed"

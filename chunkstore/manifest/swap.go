@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/duramendb/duramen/chunkstore/bucket/versions"
+	"github.com/duramendb/duramen/bucket/versions"
 )
 
 // request is a pending change to a tenant's manifest, with a channel for the result.

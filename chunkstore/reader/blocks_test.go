@@ -30,15 +30,15 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
+	"github.com/duramendb/duramen/bucket"
 	"github.com/duramendb/duramen/chunkstore/block"
-	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/cache"
+	"github.com/duramendb/duramen/chunkstore/codec/samplemerge"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/seriesindex"
 	"github.com/duramendb/duramen/chunkstore/tombstone"
-	"github.com/duramendb/duramen/internal/memory"
-	"github.com/duramendb/duramen/internal/samplemerge"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/budget/memory"
 	"github.com/duramendb/duramen/test/samples"
 )
 

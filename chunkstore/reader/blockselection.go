@@ -7,7 +7,7 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 
 	"github.com/duramendb/duramen/chunkstore/seriesindex"
-	"github.com/duramendb/duramen/internal/readcost"
+	"github.com/duramendb/duramen/tenant/budget/readcost"
 )
 
 const (

@@ -13,12 +13,12 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 
 	"github.com/duramendb/duramen/chunkstore/cache"
+	"github.com/duramendb/duramen/chunkstore/codec/packchunk"
+	"github.com/duramendb/duramen/chunkstore/codec/samplemerge"
 	"github.com/duramendb/duramen/chunkstore/rollup"
 	"github.com/duramendb/duramen/chunkstore/seriesindex"
-	"github.com/duramendb/duramen/internal/packchunk"
-	"github.com/duramendb/duramen/internal/readcost"
-	"github.com/duramendb/duramen/internal/samplemerge"
 	"github.com/duramendb/duramen/internal/slab"
+	"github.com/duramendb/duramen/tenant/budget/readcost"
 )
 
 // blockSet is a storage.ChunkSeriesSet over the matching series of one block.

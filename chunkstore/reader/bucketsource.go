@@ -13,15 +13,15 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/time/rate"
 
+	"github.com/duramendb/duramen/bucket"
 	"github.com/duramendb/duramen/chunkstore/block"
-	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/cache"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/seriesindex"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/memory"
-	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/budget/memory"
+	"github.com/duramendb/duramen/tenant/budget/readcost"
 )
 
 // BucketSource is a Source that reads blocks directly from object storage. It caches index data in

@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/memory"
+	"github.com/duramendb/duramen/tenant/budget/memory"
 )
 
 // Each session wants the whole pool. Without a group, the second Select would wait for the first

@@ -12,7 +12,7 @@ import (
 	"github.com/prometheus/prometheus/storage"
 
 	"github.com/duramendb/duramen/chunkstore/seriesindex"
-	"github.com/duramendb/duramen/internal/matchfilter"
+	"github.com/duramendb/duramen/tenant/inputcost/matchfilter"
 )
 
 // labelPageBytes is the estimated memory needed to read label names or values from one block. A

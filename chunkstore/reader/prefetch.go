@@ -10,7 +10,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/cache"
 	"github.com/duramendb/duramen/chunkstore/seriesindex"
 	"github.com/duramendb/duramen/internal/parallel"
-	"github.com/duramendb/duramen/internal/readcost"
+	"github.com/duramendb/duramen/tenant/budget/readcost"
 )
 
 // prefetcher downloads one block's chunks ahead of the query that reads them. To bound memory, it

@@ -10,7 +10,7 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"github.com/prometheus/prometheus/tsdb/chunks"
 
-	"github.com/duramendb/duramen/internal/packchunk"
+	"github.com/duramendb/duramen/chunkstore/codec/packchunk"
 	"github.com/duramendb/duramen/internal/slab"
 )
 

@@ -17,9 +17,9 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/parallel"
-	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/internal/slab"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/budget/readcost"
 )
 
 // selection holds the matchers, time range and memory usage of one Select call. All blocks that the

@@ -12,8 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/memory"
-	"github.com/duramendb/duramen/internal/readcost"
+	"github.com/duramendb/duramen/tenant/budget/memory"
+	"github.com/duramendb/duramen/tenant/budget/readcost"
 	"github.com/duramendb/duramen/test/blockgen"
 )
 

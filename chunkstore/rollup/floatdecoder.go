@@ -8,7 +8,7 @@ import (
 	"github.com/prometheus/prometheus/model/value"
 	"github.com/prometheus/prometheus/promql"
 
-	"github.com/duramendb/duramen/internal/packchunk"
+	"github.com/duramendb/duramen/chunkstore/codec/packchunk"
 )
 
 // Decode appends the samples of a chunk that the windows need to points, including staleness markers.

@@ -9,7 +9,7 @@ import (
 	"github.com/prometheus/prometheus/model/value"
 	"github.com/prometheus/prometheus/promql"
 
-	"github.com/duramendb/duramen/internal/packchunk"
+	"github.com/duramendb/duramen/chunkstore/codec/packchunk"
 )
 
 // These flags start the record of an interval.

@@ -3,7 +3,7 @@ package tenantdeletion
 import (
 	"context"
 
-	"github.com/duramendb/duramen/chunkstore/layout"
+	"github.com/duramendb/duramen/bucket/layout"
 	"github.com/duramendb/duramen/internal/errkind"
 )
 

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/chunkstore/layout"
+	"github.com/duramendb/duramen/bucket"
+	"github.com/duramendb/duramen/bucket/layout"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/errkind"
 )

@@ -6,8 +6,8 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/duramendb/duramen/bucket"
 	"github.com/duramendb/duramen/chunkstore/block/blockreader"
-	"github.com/duramendb/duramen/chunkstore/bucket"
 )
 
 // Resolver restores the chunks of a block for code that reads the whole block. It loads the first list file

@@ -15,8 +15,8 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 
 	"github.com/duramendb/duramen/chunkstore/block/blockreader"
+	"github.com/duramendb/duramen/chunkstore/codec/packchunk"
 	"github.com/duramendb/duramen/chunkstore/rollup"
-	"github.com/duramendb/duramen/internal/packchunk"
 )
 
 const (

@@ -9,7 +9,7 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunks"
 	"github.com/prometheus/prometheus/tsdb/tombstones"
 
-	"github.com/duramendb/duramen/internal/samplemerge"
+	"github.com/duramendb/duramen/chunkstore/codec/samplemerge"
 )
 
 // FilterChunks returns a view of set without the deleted samples. It passes unaffected chunks

@@ -15,8 +15,8 @@ import (
 	"github.com/prometheus/prometheus/tsdb/tsdbutil"
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/chunkstore/codec/samplemerge"
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/internal/samplemerge"
 	"github.com/duramendb/duramen/test/testseed"
 )
 

@@ -14,8 +14,8 @@ import (
 	"github.com/prometheus/prometheus/tsdb/tombstones"
 
 	"github.com/duramendb/duramen/chunkstore/block/blockreader"
-	"github.com/duramendb/duramen/internal/packchunk"
-	"github.com/duramendb/duramen/internal/samplemerge"
+	"github.com/duramendb/duramen/chunkstore/codec/packchunk"
+	"github.com/duramendb/duramen/chunkstore/codec/samplemerge"
 )
 
 // timedValue holds the parts of a sample that deduplication needs: the timestamp and, for a float

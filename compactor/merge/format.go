@@ -10,8 +10,8 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/block/blockreader"
 	"github.com/duramendb/duramen/chunkstore/blockcheck"
+	"github.com/duramendb/duramen/chunkstore/codec/packchunk"
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/internal/packchunk"
 )
 
 const (

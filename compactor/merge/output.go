@@ -19,10 +19,10 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunks"
 	tsdbindex "github.com/prometheus/prometheus/tsdb/index"
 
+	"github.com/duramendb/duramen/bucket"
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/block/blockreader"
 	"github.com/duramendb/duramen/chunkstore/blockcheck"
-	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/seriesindex"
 	"github.com/duramendb/duramen/chunkstore/timelist"
 	"github.com/duramendb/duramen/internal/errkind"

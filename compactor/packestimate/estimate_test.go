@@ -17,13 +17,13 @@ import (
 	"github.com/prometheus/prometheus/tsdb/tsdbutil"
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/bucket"
 	"github.com/duramendb/duramen/chunkstore/block"
-	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/chunkstore/codec/packchunk"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/compactor/merge"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/memaccount"
-	"github.com/duramendb/duramen/internal/packchunk"
+	"github.com/duramendb/duramen/tenant/budget/memaccount"
 	"github.com/duramendb/duramen/test/blockgen"
 )
 

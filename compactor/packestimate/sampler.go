@@ -8,14 +8,14 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"github.com/duramendb/duramen/bucket"
 	"github.com/duramendb/duramen/chunkstore/block"
-	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/chunkstore/codec/packchunk"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/seriesindex"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/memaccount"
-	"github.com/duramendb/duramen/internal/packchunk"
 	"github.com/duramendb/duramen/internal/parallel"
+	"github.com/duramendb/duramen/tenant/budget/memaccount"
 )
 
 const (

@@ -3,9 +3,9 @@ package packestimate
 import (
 	"iter"
 
+	"github.com/duramendb/duramen/chunkstore/codec/packchunk"
 	"github.com/duramendb/duramen/chunkstore/seriesindex"
 	"github.com/duramendb/duramen/chunkstore/timelist"
-	"github.com/duramendb/duramen/internal/packchunk"
 )
 
 // chunkRange is the time range in milliseconds at which packchunk.Cut divides all but sparse series.

@@ -19,10 +19,10 @@ import (
 
 	"github.com/duramendb/duramen/distributor/hapair"
 	"github.com/duramendb/duramen/internal/health"
-	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/budget/memaccount"
 )
 
 const (

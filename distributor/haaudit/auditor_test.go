@@ -13,10 +13,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/distributor/hapair"
-	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/internal/memaccount"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 	"github.com/duramendb/duramen/ring/memberrpc"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/budget/memaccount"
 	"github.com/duramendb/duramen/test/faketime"
 )
 

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/memberrpc"
 )

@@ -11,7 +11,7 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 
 	"github.com/duramendb/duramen/distributor/hapair"
-	"github.com/duramendb/duramen/internal/memaccount"
+	"github.com/duramendb/duramen/tenant/budget/memaccount"
 )
 
 const (

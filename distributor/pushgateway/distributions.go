@@ -8,8 +8,8 @@ import (
 	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/model/labels"
 
-	"github.com/duramendb/duramen/distributor/exposition"
-	"github.com/duramendb/duramen/distributor/remotewrite"
+	"github.com/duramendb/duramen/distributor/ingest/exposition"
+	"github.com/duramendb/duramen/distributor/ingest/remotewrite"
 )
 
 // distribution records which series a push has for one classic histogram or summary.

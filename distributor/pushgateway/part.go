@@ -5,7 +5,7 @@ import (
 	"math"
 	"slices"
 
-	"github.com/duramendb/duramen/internal/memaccount"
+	"github.com/duramendb/duramen/tenant/budget/memaccount"
 )
 
 // minPartBytes is the memory that a repetition may use even if the tenant's account is exhausted.

@@ -11,10 +11,10 @@ import (
 	"github.com/prometheus/prometheus/model/value"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/budget/admission"
 )
 
 const (

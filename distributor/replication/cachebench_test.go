@@ -18,9 +18,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/distributor"
-	"github.com/duramendb/duramen/internal/inflight"
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/budget/inflight"
 	"github.com/duramendb/duramen/test/cputime"
 	"github.com/duramendb/duramen/test/tenanttest"
 )

@@ -14,7 +14,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/duramendb/duramen/distributor"
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/record"
 	"github.com/duramendb/duramen/test/ringtest"

@@ -7,7 +7,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 	"github.com/duramendb/duramen/ring"
 )
 

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 )
 
 // maxPooledItems keeps the buffers of a very large write from staying in memory. A push whose

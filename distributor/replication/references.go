@@ -3,7 +3,7 @@ package replication
 import (
 	"slices"
 
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 )
 
 // tsdbEpoch detects that an ingester has reopened a tenant's TSDB. Reopening invalidates the cached

@@ -19,8 +19,8 @@ import (
 
 	"github.com/duramendb/duramen/distributor/tenantcache"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/tracing"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 )
 
 const (

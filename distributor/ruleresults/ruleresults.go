@@ -11,7 +11,7 @@ import (
 	"github.com/prometheus/prometheus/storage"
 
 	"github.com/duramendb/duramen/distributor"
-	"github.com/duramendb/duramen/distributor/remotewrite"
+	"github.com/duramendb/duramen/distributor/ingest/remotewrite"
 	"github.com/duramendb/duramen/internal/errkind"
 )
 

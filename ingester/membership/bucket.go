@@ -8,7 +8,7 @@ import (
 	"math/rand/v2"
 	"sync"
 
-	"github.com/duramendb/duramen/chunkstore/bucket/identity"
+	"github.com/duramendb/duramen/bucket/identity"
 	"github.com/duramendb/duramen/ingester/membership/recordstore"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/ring"

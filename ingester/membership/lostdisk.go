@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/duramendb/duramen/chunkstore/receipt"
+	"github.com/duramendb/duramen/bucket/receipt"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ring/record"
 	"github.com/duramendb/duramen/tenant"

@@ -21,8 +21,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/duramendb/duramen/chunkstore/bucket/identity"
-	"github.com/duramendb/duramen/chunkstore/receipt"
+	"github.com/duramendb/duramen/bucket/identity"
+	"github.com/duramendb/duramen/bucket/receipt"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/diskstate"

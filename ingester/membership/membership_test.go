@@ -17,8 +17,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/chunkstore/bucket/identity"
+	"github.com/duramendb/duramen/bucket"
+	"github.com/duramendb/duramen/bucket/identity"
 	"github.com/duramendb/duramen/internal/datadir"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/gossip"

@@ -5,8 +5,8 @@ import (
 	"log/slog"
 	"path/filepath"
 
-	"github.com/duramendb/duramen/chunkstore/bucket/identity"
-	"github.com/duramendb/duramen/chunkstore/receipt"
+	"github.com/duramendb/duramen/bucket/identity"
+	"github.com/duramendb/duramen/bucket/receipt"
 	"github.com/duramendb/duramen/internal/datadir"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ring/gossip"

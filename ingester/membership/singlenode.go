@@ -11,12 +11,12 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/duramendb/duramen/chunkstore/bucket/identity"
-	"github.com/duramendb/duramen/chunkstore/receipt"
+	"github.com/duramendb/duramen/bucket/identity"
+	"github.com/duramendb/duramen/bucket/receipt"
 	"github.com/duramendb/duramen/ingester/membership/recordstore"
 	"github.com/duramendb/duramen/internal/datadir"
-	"github.com/duramendb/duramen/internal/incomplete"
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/protocol/incomplete"
 	"github.com/duramendb/duramen/ring/record"
 )
 

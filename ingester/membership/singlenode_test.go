@@ -9,10 +9,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/chunkstore/bucket/identity"
-	"github.com/duramendb/duramen/chunkstore/bucket/versions"
-	"github.com/duramendb/duramen/chunkstore/receipt"
+	"github.com/duramendb/duramen/bucket"
+	"github.com/duramendb/duramen/bucket/identity"
+	"github.com/duramendb/duramen/bucket/receipt"
+	"github.com/duramendb/duramen/bucket/versions"
 	"github.com/duramendb/duramen/ingester/membership/recordstore"
 	"github.com/duramendb/duramen/ring/record"
 	"github.com/duramendb/duramen/test/faketime"

@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/chunkstore/metricmetadata"
-	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/internal/memaccount"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
+	"github.com/duramendb/duramen/tenant/budget/memaccount"
 )
 
 const (

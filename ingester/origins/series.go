@@ -4,7 +4,7 @@ import (
 	"slices"
 	"sort"
 
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 )
 
 // run covers the timestamps [from, to].

@@ -6,7 +6,7 @@ import (
 
 	"github.com/prometheus/prometheus/storage"
 
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 )
 
 // Admitted wraps the ingester of a cluster member. The result returns samples only if self admits the

@@ -3,7 +3,7 @@
 //
 // For writes, [Client] sends sections (encoded batches of one tenant's samples) over a long-lived
 // stream to a [Server], and [Local] does the same in process. For reads, [ReadClient] queries a
-// [ReadServer] through package internal/rpc/seriesrpc, and [LocalReader] does the same in process.
+// [ReadServer] through package protocol/seriesrpc, and [LocalReader] does the same in process.
 // [ExchangeMembers] exchanges ring tables with a member that gossip does not reach.
 package rpc
 
@@ -25,10 +25,10 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/rpc/grpcpool"
 	"github.com/duramendb/duramen/internal/rpc/rpcframe"
 	"github.com/duramendb/duramen/internal/tracing"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 )
 
 const (

@@ -19,8 +19,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/rpc/rpcframe"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 	"github.com/duramendb/duramen/test/faultproxy"
 	"github.com/duramendb/duramen/test/poll"
 )

@@ -17,10 +17,10 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/duramendb/duramen/ingester"
-	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/rpc/grpcpool"
 	"github.com/duramendb/duramen/internal/settings/tlsfiles"
 	"github.com/duramendb/duramen/internal/tracing"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 	"github.com/duramendb/duramen/test/samples"
 )
 

@@ -23,9 +23,9 @@ import (
 
 	"github.com/duramendb/duramen/ingester"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/rpc/rpcframe"
-	"github.com/duramendb/duramen/internal/rpc/seriesrpc"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
+	"github.com/duramendb/duramen/protocol/seriesrpc"
 	"github.com/duramendb/duramen/test/poll"
 )
 

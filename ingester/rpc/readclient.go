@@ -12,12 +12,12 @@ import (
 	"github.com/prometheus/prometheus/storage"
 	"google.golang.org/grpc/metadata"
 
-	"github.com/duramendb/duramen/internal/chunkdigest"
-	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/internal/rpc/grpcpool"
-	"github.com/duramendb/duramen/internal/rpc/seriesrpc"
+	"github.com/duramendb/duramen/protocol/chunkdigest"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
+	"github.com/duramendb/duramen/protocol/seriesrpc"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/budget/readcost"
 )
 
 // readService describes the gRPC service for reading from ingesters.

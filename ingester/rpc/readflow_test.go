@@ -15,10 +15,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/ingester"
-	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/internal/rpc/seriesrpc"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
+	"github.com/duramendb/duramen/protocol/seriesrpc"
+	"github.com/duramendb/duramen/tenant/budget/admission"
 	"github.com/duramendb/duramen/test/poll"
 )
 

@@ -15,7 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/ingester/recovery"
+	"github.com/duramendb/duramen/ingester/disk/recovery"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/test/tsdbtest"
 )

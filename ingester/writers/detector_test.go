@@ -13,8 +13,8 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/internal/memaccount"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
+	"github.com/duramendb/duramen/tenant/budget/memaccount"
 )
 
 type testHead struct {

@@ -4,7 +4,7 @@ import (
 	"math"
 	"math/bits"
 
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 )
 
 // These flags are the lowest bits of slot.id.

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 )
 
 const (

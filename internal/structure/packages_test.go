@@ -101,7 +101,7 @@ func packageDoc(t *testing.T, p goPackage) string {
 
 // services lists the packages that must not import each other. They communicate through ingesterapi
 // and small interfaces.
-var services = []string{"distributor", "ingester", "querier", "compactor", "ruler", "storegateway"}
+var services = []string{"distributor", "ingester", "querier", "compactor", "ruler", "alertmanager", "storegateway"}
 
 // layers lists the source directories from the highest layer to the lowest. A package may import
 // only from its own directory tree and from lower layers.
@@ -112,6 +112,8 @@ var layers = [][]string{
 	{"admin"},
 	services,
 	{"ring", "chunkstore", "web", "deploy/prometheus"},
+	{"bucket", "protocol"},
+	{"chunkstore/codec"},
 	{"tenant"},
 	{"internal"},
 }

@@ -14,7 +14,7 @@ import (
 var printSize = flag.Bool("size", false, "Print the lines of product code, by directory and by package.")
 
 // nonProductDirs hold code that only tests, benchmarks and deployment tools use.
-var nonProductDirs = []string{"test/", "deploy/", "chunkstore/bucket/buckettest/"}
+var nonProductDirs = []string{"test/", "deploy/", "bucket/buckettest/"}
 
 func isProduct(file string) bool {
 	return !slices.ContainsFunc(nonProductDirs, func(dir string) bool { return strings.HasPrefix(file, dir) })

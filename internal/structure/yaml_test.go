@@ -11,7 +11,7 @@ func TestOnlyReviewedCodeDecodesYAML(t *testing.T) {
 	decodes := regexp.MustCompile(`\b(yaml\.(Unmarshal|NewDecoder)|settings\.(Decode|Parse)|rulefmt\.Parse)\w*\(`)
 	// Except for yamlcost.go, this code reads only the files and flags of an operator.
 	reviewed := regexp.MustCompile(`^(cmd/duramenctl/|deploy/|test/|tools/|tenant/|internal/settings/|` +
-		`internal/yamlcost/|internal/httpserver/webconfig\.go|ruler/rulestore/(parse|yamlcost)\.go)`)
+		`tenant/inputcost/yamlcost/|protocol/httpserver/webconfig\.go|ruler/rulestore/(parse|yamlcost)\.go)`)
 	forEachFile(t, func(path string, data []byte) {
 		isProgram := strings.HasSuffix(path, ".go") && !strings.HasSuffix(path, "_test.go")
 		if isProgram && !reviewed.MatchString(path) && decodes.Match(data) {

@@ -19,8 +19,8 @@ func TestEverySpanIsDocumented(t *testing.T) {
 		`["\x60]((?:distributor|replication|ingester|querier|manifest|storegateway|bucket)\.[a-z_]+)["\x60]`)
 	var inCode []string
 	for _, dir := range []string{
-		"distributor", "distributor/replication", "ingester", "ingester/rpc", "ingester/shipper", "ingester/wal",
-		"querier/api", "querier/engine", "querier/storage/tiered", "chunkstore/bucket", "storegateway",
+		"distributor", "distributor/replication", "ingester", "ingester/rpc", "ingester/shipper", "ingester/disk/wal",
+		"querier/api", "querier/engine", "querier/storage/tiered", "bucket", "storegateway",
 	} {
 		files, err := filepath.Glob(filepath.Join(root, dir, "*.go"))
 		require.NoError(t, err)

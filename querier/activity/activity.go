@@ -15,8 +15,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/budget/readcost"
 )
 
 // ErrStopped is the context cancellation cause of a query that was canceled with Queries.Stop.

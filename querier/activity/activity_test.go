@@ -10,7 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/readcost"
+	"github.com/duramendb/duramen/tenant/budget/readcost"
 )
 
 var began = time.Date(2026, 3, 1, 12, 5, 0, 0, time.UTC)

@@ -1,6 +1,6 @@
 package activity
 
-import "github.com/duramendb/duramen/internal/readcost"
+import "github.com/duramendb/duramen/tenant/budget/readcost"
 
 // Use holds the time and resources that one or more queries consumed. Times are in seconds.
 type Use struct {

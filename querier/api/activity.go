@@ -13,8 +13,8 @@ import (
 	"github.com/prometheus/prometheus/prompb"
 	"github.com/prometheus/prometheus/promql/parser"
 
-	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/querier/activity"
+	"github.com/duramendb/duramen/tenant/budget/readcost"
 )
 
 // queryIDHeader carries a query ID that the client chooses, so that it can look up the query's

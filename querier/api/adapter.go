@@ -13,7 +13,7 @@ import (
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/util/annotations"
 
-	"github.com/duramendb/duramen/internal/delta"
+	"github.com/duramendb/duramen/protocol/delta"
 	"github.com/duramendb/duramen/querier/engine"
 	"github.com/duramendb/duramen/querier/metricusage"
 )

@@ -20,7 +20,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 	"github.com/duramendb/duramen/querier/engine"
 	"github.com/duramendb/duramen/querier/storage/tiered"
 	"github.com/duramendb/duramen/tenant"

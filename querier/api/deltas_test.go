@@ -8,7 +8,7 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/delta"
+	"github.com/duramendb/duramen/protocol/delta"
 	"github.com/duramendb/duramen/test/querytest"
 )
 

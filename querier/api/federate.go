@@ -21,9 +21,9 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/querier/engine"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/budget/readcost"
 )
 
 // Federate returns the handler of GET /federate. Like Prometheus, it responds with the newest

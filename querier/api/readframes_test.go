@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/memaccount"
+	"github.com/duramendb/duramen/tenant/budget/memaccount"
 )
 
 func TestChunksAreChargedBeforeTheirFrameIsComplete(t *testing.T) {

@@ -20,12 +20,12 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/incomplete"
-	"github.com/duramendb/duramen/internal/memaccount"
-	"github.com/duramendb/duramen/internal/readcost"
+	"github.com/duramendb/duramen/protocol/incomplete"
 	"github.com/duramendb/duramen/querier/engine"
 	"github.com/duramendb/duramen/querier/storage/tiered"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/budget/memaccount"
+	"github.com/duramendb/duramen/tenant/budget/readcost"
 )
 
 const (

@@ -9,7 +9,7 @@ import (
 	"github.com/prometheus/prometheus/prompb"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/memaccount"
+	"github.com/duramendb/duramen/tenant/budget/memaccount"
 )
 
 func FuzzDecodeReadRequest(f *testing.F) {

@@ -11,8 +11,8 @@ import (
 	"github.com/prometheus/prometheus/model/timestamp"
 	v1 "github.com/prometheus/prometheus/web/api/v1"
 
-	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/metricfamily"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 )
 

@@ -7,10 +7,10 @@ import (
 	"github.com/prometheus/prometheus/util/stats"
 	v1 "github.com/prometheus/prometheus/web/api/v1"
 
-	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/querier/activity"
 	"github.com/duramendb/duramen/querier/engine"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/budget/readcost"
 )
 
 // These are the valid values of the "stats" parameter. Prometheus treats any other value as "true"

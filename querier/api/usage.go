@@ -10,7 +10,7 @@ import (
 	"github.com/prometheus/common/model"
 
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 	"github.com/duramendb/duramen/querier/engine"
 	"github.com/duramendb/duramen/querier/metricusage"
 	"github.com/duramendb/duramen/tenant"

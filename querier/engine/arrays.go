@@ -14,12 +14,12 @@ import (
 	"github.com/prometheus/prometheus/storage"
 
 	"github.com/duramendb/duramen/chunkstore/rollup"
-	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/querier/eval"
 	"github.com/duramendb/duramen/querier/eval/array"
 	"github.com/duramendb/duramen/querier/eval/leaf"
+	"github.com/duramendb/duramen/tenant/budget/admission"
+	"github.com/duramendb/duramen/tenant/budget/readcost"
 )
 
 // reasonMemory is the reason of the array.FallbackError that asMemoryFallback returns.

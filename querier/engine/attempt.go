@@ -3,8 +3,8 @@ package engine
 import (
 	"errors"
 
-	"github.com/duramendb/duramen/internal/delta"
-	"github.com/duramendb/duramen/internal/samplemerge"
+	"github.com/duramendb/duramen/chunkstore/codec/samplemerge"
+	"github.com/duramendb/duramen/protocol/delta"
 	"github.com/duramendb/duramen/querier/eval/array"
 	"github.com/duramendb/duramen/querier/storage/tiered"
 )

@@ -14,11 +14,11 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/reader"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/internal/readcost"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 	"github.com/duramendb/duramen/querier/eval/array"
 	"github.com/duramendb/duramen/querier/split"
 	"github.com/duramendb/duramen/querier/storage/tiered"
+	"github.com/duramendb/duramen/tenant/budget/readcost"
 	"github.com/duramendb/duramen/test/querytest"
 )
 

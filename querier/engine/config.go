@@ -7,8 +7,8 @@ import (
 
 	"github.com/prometheus/prometheus/promql/parser"
 
-	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/settings/duration"
+	"github.com/duramendb/duramen/tenant/budget/memory"
 )
 
 // Config holds the settings of the read path. RegisterFlags describes them.

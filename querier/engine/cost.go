@@ -11,7 +11,7 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/regexcost"
+	"github.com/duramendb/duramen/tenant/inputcost/regexcost"
 )
 
 const (

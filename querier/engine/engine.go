@@ -25,9 +25,6 @@ import (
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/util/features"
 
-	"github.com/duramendb/duramen/internal/cores"
-	"github.com/duramendb/duramen/internal/memaccount"
-	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/querier/activity"
 	"github.com/duramendb/duramen/querier/eval/array"
 	"github.com/duramendb/duramen/querier/eval/leaf"
@@ -36,6 +33,9 @@ import (
 	"github.com/duramendb/duramen/querier/split"
 	"github.com/duramendb/duramen/querier/storage/tiered"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/budget/cores"
+	"github.com/duramendb/duramen/tenant/budget/memaccount"
+	"github.com/duramendb/duramen/tenant/budget/memory"
 )
 
 // Resources are the budgets and the optional dependencies that the process gives an Engine.

@@ -1,7 +1,7 @@
 package engine
 
 import (
-	"github.com/duramendb/duramen/internal/admission"
+	"github.com/duramendb/duramen/tenant/budget/admission"
 )
 
 // These methods expose internals to the tests in package engine_test, which use the HTTP API.

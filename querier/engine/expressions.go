@@ -10,7 +10,7 @@ import (
 	"github.com/prometheus/prometheus/util/strutil"
 
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/regexcost"
+	"github.com/duramendb/duramen/tenant/inputcost/regexcost"
 )
 
 // MaxOperators limits the operators, parentheses and square brackets in a PromQL expression, and

@@ -10,11 +10,11 @@ import (
 	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/storage"
 
+	"github.com/duramendb/duramen/chunkstore/codec/samplemerge"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/readcost"
-	"github.com/duramendb/duramen/internal/samplemerge"
 	"github.com/duramendb/duramen/querier/resultcache"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/budget/readcost"
 )
 
 // These sizes are used to estimate the memory of a query.

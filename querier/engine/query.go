@@ -8,12 +8,12 @@ import (
 
 	"github.com/prometheus/prometheus/util/annotations"
 
-	"github.com/duramendb/duramen/internal/cores"
-	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/querier/eval"
 	"github.com/duramendb/duramen/querier/metricusage"
 	"github.com/duramendb/duramen/querier/storage/tiered"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/budget/cores"
+	"github.com/duramendb/duramen/tenant/budget/readcost"
 )
 
 // Options are the choices that a client makes for one query.

@@ -16,9 +16,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/internal/delta"
-	"github.com/duramendb/duramen/internal/readcost"
+	"github.com/duramendb/duramen/protocol/delta"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/budget/readcost"
 	"github.com/duramendb/duramen/test/querytest"
 )
 

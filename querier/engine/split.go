@@ -10,13 +10,13 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/prometheus/prometheus/storage"
 
-	"github.com/duramendb/duramen/internal/delta"
-	"github.com/duramendb/duramen/internal/incomplete"
-	"github.com/duramendb/duramen/internal/readcost"
+	"github.com/duramendb/duramen/protocol/delta"
+	"github.com/duramendb/duramen/protocol/incomplete"
 	"github.com/duramendb/duramen/querier/eval/array"
 	"github.com/duramendb/duramen/querier/eval/leaf"
 	"github.com/duramendb/duramen/querier/split"
 	"github.com/duramendb/duramen/querier/storage/tiered"
+	"github.com/duramendb/duramen/tenant/budget/readcost"
 )
 
 // withSplitting returns a source that evaluates the large leaves of the statement s in pieces.

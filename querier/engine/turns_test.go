@@ -7,10 +7,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/admission"
-	"github.com/duramendb/duramen/internal/cores"
-	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/budget/admission"
+	"github.com/duramendb/duramen/tenant/budget/cores"
+	"github.com/duramendb/duramen/tenant/budget/readcost"
 )
 
 func TestQueriesTakeTurnsOnlyWhileWritesArrive(t *testing.T) {

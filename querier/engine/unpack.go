@@ -7,8 +7,8 @@ import (
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/tsdb/chunks"
 
+	"github.com/duramendb/duramen/chunkstore/codec/packchunk"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/packchunk"
 )
 
 // unpackedSet converts packed chunks to XOR chunks. The chunks of a storage.ChunkQuerier leave the process

@@ -11,9 +11,9 @@ import (
 	"github.com/prometheus/prometheus/promql/parser/posrange"
 	"github.com/prometheus/prometheus/storage"
 
-	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/querier/eval/array"
 	"github.com/duramendb/duramen/querier/eval/leaf"
+	"github.com/duramendb/duramen/tenant/budget/readcost"
 )
 
 const (

@@ -12,7 +12,7 @@ import (
 	"github.com/prometheus/prometheus/tsdb"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/loadtest/procstat"
+	"github.com/duramendb/duramen/cmd/duramenctl/load/procstat"
 )
 
 // BenchmarkSelectAllShards measures the CPU time that a TSDB head needs to list all shards of 200,000 series.

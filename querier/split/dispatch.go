@@ -8,11 +8,11 @@ import (
 
 	"github.com/prometheus/prometheus/model/labels"
 
-	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/internal/readcost"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 	"github.com/duramendb/duramen/querier/eval/leaf"
 	"github.com/duramendb/duramen/querier/storage/scoped"
 	"github.com/duramendb/duramen/querier/storage/tiered"
+	"github.com/duramendb/duramen/tenant/budget/readcost"
 )
 
 // maxRunning limits the pieces of a query that have been started but not joined. Each piece holds a read slot

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/duramendb/duramen/internal/rpc/grpcpool"
-	"github.com/duramendb/duramen/internal/rpc/seriesrpc"
+	"github.com/duramendb/duramen/protocol/seriesrpc"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/tenant"
 )

@@ -12,7 +12,7 @@ import (
 	"github.com/prometheus/prometheus/rules"
 
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/ruler/rulememory"
+	"github.com/duramendb/duramen/tenant/budget/rulememory"
 )
 
 const (

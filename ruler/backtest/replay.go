@@ -17,9 +17,9 @@ import (
 	"github.com/prometheus/prometheus/rules"
 
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/incomplete"
-	"github.com/duramendb/duramen/internal/memaccount"
-	"github.com/duramendb/duramen/ruler/templates"
+	"github.com/duramendb/duramen/protocol/incomplete"
+	"github.com/duramendb/duramen/tenant/budget/memaccount"
+	"github.com/duramendb/duramen/tenant/inputcost/templates"
 )
 
 const (

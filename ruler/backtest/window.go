@@ -9,7 +9,7 @@ import (
 	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/promql/parser"
 
-	"github.com/duramendb/duramen/ruler/rulememory"
+	"github.com/duramendb/duramen/tenant/budget/rulememory"
 )
 
 // These sizes are in bytes. seriesBytes includes the series' entries in the lists of one evaluation.

@@ -18,9 +18,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/tenant/budget/admission"
 )
 
 const (

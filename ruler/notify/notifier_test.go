@@ -23,10 +23,10 @@ import (
 	"github.com/prometheus/prometheus/rules"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/settings/secret"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/budget/memaccount"
 	"github.com/duramendb/duramen/test/faketime"
 )
 

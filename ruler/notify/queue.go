@@ -8,7 +8,7 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/rules"
 
-	"github.com/duramendb/duramen/ruler/rulememory"
+	"github.com/duramendb/duramen/tenant/budget/rulememory"
 )
 
 const (

@@ -6,7 +6,7 @@ import (
 	"math"
 	"time"
 
-	"github.com/duramendb/duramen/internal/writestatus"
+	"github.com/duramendb/duramen/protocol/writestatus"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/memberrpc"
 )

@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/memaccount"
-	"github.com/duramendb/duramen/ruler/rulememory"
+	"github.com/duramendb/duramen/tenant/budget/memaccount"
+	"github.com/duramendb/duramen/tenant/budget/rulememory"
 )
 
 // itemBytes is the size of a rule or a group as JSON, without its texts.

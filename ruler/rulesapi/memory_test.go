@@ -15,8 +15,8 @@ import (
 	v1 "github.com/prometheus/prometheus/web/api/v1"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/ruler"
+	"github.com/duramendb/duramen/tenant/budget/memaccount"
 	"github.com/duramendb/duramen/test/faketime"
 	"github.com/duramendb/duramen/test/leasecheck"
 )

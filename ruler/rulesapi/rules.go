@@ -18,10 +18,10 @@ import (
 	v1 "github.com/prometheus/prometheus/web/api/v1"
 
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/matchfilter"
-	"github.com/duramendb/duramen/internal/regexcost"
 	"github.com/duramendb/duramen/ruler"
-	"github.com/duramendb/duramen/ruler/rulememory"
+	"github.com/duramendb/duramen/tenant/budget/rulememory"
+	"github.com/duramendb/duramen/tenant/inputcost/matchfilter"
+	"github.com/duramendb/duramen/tenant/inputcost/regexcost"
 )
 
 // These constants limit the formatting of the expressions that no ruler has loaded: the time per request, and

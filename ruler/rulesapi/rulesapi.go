@@ -18,10 +18,10 @@ import (
 	v1 "github.com/prometheus/prometheus/web/api/v1"
 
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/ruler"
 	"github.com/duramendb/duramen/ruler/rulestore"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/budget/memaccount"
 )
 
 // Definitions provides the rule definitions of a tenant.

@@ -11,8 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"google.golang.org/protobuf/encoding/protowire"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/chunkstore/bucket/buckettest"
+	"github.com/duramendb/duramen/bucket"
+	"github.com/duramendb/duramen/bucket/buckettest"
 	"github.com/duramendb/duramen/test/faultbucket"
 )
 

@@ -17,9 +17,9 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/ruler/rulememory"
-	"github.com/duramendb/duramen/ruler/templates"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/budget/rulememory"
+	"github.com/duramendb/duramen/tenant/inputcost/templates"
 )
 
 // MaxGroupBytes limits the size of a rule group, both as YAML and after YAML aliases are expanded.

@@ -10,7 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/chunkstore/bucket/s3"
+	"github.com/duramendb/duramen/bucket/s3"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/test/s3test"
 )

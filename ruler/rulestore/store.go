@@ -12,13 +12,13 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/prometheus/promql/parser"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/chunkstore/bucket/versions"
+	"github.com/duramendb/duramen/bucket"
+	"github.com/duramendb/duramen/bucket/versions"
 	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
-	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/budget/admission"
+	"github.com/duramendb/duramen/tenant/budget/memaccount"
 )
 
 // Prefix is the prefix of all rule objects in the bucket. It is followed by <tenant>/<20-digit

@@ -7,7 +7,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"github.com/duramendb/duramen/internal/yamlcost"
+	"github.com/duramendb/duramen/tenant/inputcost/yamlcost"
 )
 
 // admitStep is called before each step of parsing, with the additional memory that the step needs. Its error

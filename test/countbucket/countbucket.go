@@ -16,7 +16,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/bucket"
 )
 
 // Op is the record of one bucket operation.

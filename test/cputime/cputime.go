@@ -1,6 +1,6 @@
 // Package cputime measures the CPU time of the current process for benchmarks. Unlike elapsed time,
 // CPU time includes all goroutines and the garbage collector, and it depends little on other load
-// on the machine. To measure another process, use package internal/loadtest/procstat.
+// on the machine. To measure another process, use package cmd/duramenctl/load/procstat.
 package cputime
 
 import (

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/bucket"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/test/e2e/bucketcheck"
 	"github.com/duramendb/duramen/test/e2e/client"

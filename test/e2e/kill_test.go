@@ -13,8 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/duramendb/duramen/internal/loadtest/loadplan"
-	"github.com/duramendb/duramen/internal/loadtest/seriesgen"
+	"github.com/duramendb/duramen/cmd/duramenctl/load/loadplan"
+	"github.com/duramendb/duramen/cmd/duramenctl/load/seriesgen"
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/ledger"
 )

@@ -7,7 +7,7 @@ import (
 	"io"
 	"strings"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/bucket"
 )
 
 // Distorted is a bucket that changes every response in the same way, like a faulty proxy. The stored objects

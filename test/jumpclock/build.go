@@ -10,17 +10,18 @@ import (
 	"strings"
 )
 
-// Paths in the repository.
-const (
-	packageDir = "test/jumpclock"
-	bucketFile = "chunkstore/bucket/filesystem.go"
-)
+// packageDir is the path of this package in the repository.
+const packageDir = "test/jumpclock"
 
 // Build builds the server in the source tree at root so that it follows the clock in Variable. The tree
 // must contain this package: see CopyTo. Build writes the binary and temporary files to dir, and returns the
 // path of the binary.
 func Build(ctx context.Context, root, dir string) (string, error) {
 	// The filesystem bucket reports file times as the times of its objects. The import also links the hook.
+	bucketFile := "bucket/filesystem.go"
+	if _, err := os.Stat(filepath.Join(root, bucketFile)); err != nil {
+		bucketFile = "chunkstore/" + bucketFile // the path in 0.3.0
+	}
 	source, err := os.ReadFile(filepath.Join(root, bucketFile))
 	if err != nil {
 		return "", err

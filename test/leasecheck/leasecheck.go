@@ -9,9 +9,9 @@ import (
 	"log/slog"
 	"testing"
 
-	"github.com/duramendb/duramen/internal/inflight"
-	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/budget/inflight"
+	"github.com/duramendb/duramen/tenant/budget/memaccount"
 )
 
 // Limiter returns a limiter whose requests may hold maxBytes together.

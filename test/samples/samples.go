@@ -1,5 +1,5 @@
 // Package samples adapts a chunk querier to a sample querier, for tests and benchmarks. Of wraps a
-// storage.ChunkQuerier and takes ownership of it. Package internal/samplemerge decodes and merges
+// storage.ChunkQuerier and takes ownership of it. Package chunkstore/codec/samplemerge decodes and merges
 // the chunks.
 package samples
 
@@ -9,7 +9,7 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/storage"
 
-	"github.com/duramendb/duramen/internal/samplemerge"
+	"github.com/duramendb/duramen/chunkstore/codec/samplemerge"
 )
 
 // Of returns a querier that decodes the chunks of q and returns the samples in [mint, maxt], in

@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/admin"
-	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/bucket"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/test/faultbucket"

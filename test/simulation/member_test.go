@@ -11,10 +11,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/alertmanager/delivery"
 	"github.com/duramendb/duramen/cmd/duramen/app"
 	"github.com/duramendb/duramen/ingester/membership/recordstore"
-	"github.com/duramendb/duramen/internal/memory"
-	"github.com/duramendb/duramen/ruler/alertmanager/delivery"
+	"github.com/duramendb/duramen/tenant/budget/memory"
 	"github.com/duramendb/duramen/test/faultbucket"
 )
 

@@ -15,7 +15,7 @@ import (
 	"github.com/prometheus/common/model"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ruler/alertmanager/delivery"
+	"github.com/duramendb/duramen/alertmanager/delivery"
 )
 
 // This file checks the built-in Alertmanager. One further alert starts to fire in each minute, and never ends.

@@ -121,7 +121,7 @@ var repeatableSuites = []suite{
 		name: "alertmanager", timeout: 30 * time.Minute, targets: []string{"build", "amtool"},
 		commands: []string{
 			goTest + "-parallel 4 ./test/e2e/alertmanager -args -alertmanager.full",
-			"TEST_ROUNDS=2 " + goTest + "./ruler/alertmanager",
+			"TEST_ROUNDS=2 " + goTest + "./alertmanager",
 		},
 	},
 	{

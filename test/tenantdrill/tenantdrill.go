@@ -17,8 +17,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/admin"
+	"github.com/duramendb/duramen/alertmanager/delivery"
 	"github.com/duramendb/duramen/internal/fsutil"
-	"github.com/duramendb/duramen/ruler/alertmanager/delivery"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/tenant/auth"
 	"github.com/duramendb/duramen/test/issuertest"

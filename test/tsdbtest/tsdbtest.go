@@ -26,8 +26,8 @@ import (
 	"go.uber.org/goleak"
 	"golang.org/x/sys/unix"
 
-	"github.com/duramendb/duramen/ingester/recovery"
-	"github.com/duramendb/duramen/ingester/wal"
+	"github.com/duramendb/duramen/ingester/disk/recovery"
+	"github.com/duramendb/duramen/ingester/disk/wal"
 	"github.com/duramendb/duramen/test/testseed"
 )
 

@@ -6,8 +6,8 @@ import (
 	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 
-	"github.com/duramendb/duramen/internal/packchunk"
-	"github.com/duramendb/duramen/internal/xorchunk"
+	"github.com/duramendb/duramen/chunkstore/codec/packchunk"
+	"github.com/duramendb/duramen/chunkstore/codec/xorchunk"
 )
 
 // Decoder decodes whole chunks. The zero value is ready to use. It reuses its buffers and is not safe for

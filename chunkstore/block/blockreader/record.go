@@ -11,7 +11,7 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"github.com/prometheus/prometheus/tsdb/chunks"
 
-	"github.com/duramendb/duramen/internal/packchunk"
+	"github.com/duramendb/duramen/chunkstore/codec/packchunk"
 )
 
 // Chunk is the location and time range of a chunk, as recorded in a TSDB index.

@@ -6,12 +6,12 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/duramendb/duramen/internal/httpserver"
+	"github.com/duramendb/duramen/alertmanager"
+	"github.com/duramendb/duramen/alertmanager/amapi"
+	"github.com/duramendb/duramen/alertmanager/amcluster"
+	"github.com/duramendb/duramen/alertmanager/delivery"
 	"github.com/duramendb/duramen/internal/service"
-	"github.com/duramendb/duramen/ruler/alertmanager"
-	"github.com/duramendb/duramen/ruler/alertmanager/amapi"
-	"github.com/duramendb/duramen/ruler/alertmanager/amcluster"
-	"github.com/duramendb/duramen/ruler/alertmanager/delivery"
+	"github.com/duramendb/duramen/protocol/httpserver"
 	"github.com/duramendb/duramen/tenant/auth"
 )
 

@@ -20,8 +20,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.yaml.in/yaml/v3"
 
-	"github.com/duramendb/duramen/ruler/alertmanager/amapi"
-	"github.com/duramendb/duramen/ruler/alertmanager/amconfig"
+	"github.com/duramendb/duramen/alertmanager/amapi"
+	"github.com/duramendb/duramen/alertmanager/amconfig"
 	"github.com/duramendb/duramen/tenant"
 )
 

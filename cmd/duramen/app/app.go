@@ -21,13 +21,13 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/duramendb/duramen/internal/cores"
-	"github.com/duramendb/duramen/internal/foreignparams"
 	"github.com/duramendb/duramen/internal/health"
-	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/logging"
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/protocol/foreignparams"
+	"github.com/duramendb/duramen/protocol/httpserver"
 	"github.com/duramendb/duramen/ring/memberrpc"
+	"github.com/duramendb/duramen/tenant/budget/cores"
 )
 
 //go:generate go test . -run TestReferencesAreFresh -update

@@ -7,8 +7,8 @@ import (
 
 	"github.com/duramendb/duramen/distributor/clients"
 	"github.com/duramendb/duramen/internal/fsutil"
-	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/protocol/httpserver"
 	"github.com/duramendb/duramen/tenant/auth"
 )
 

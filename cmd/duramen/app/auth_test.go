@@ -14,7 +14,7 @@ import (
 	"github.com/grafana/regexp"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/httpserver"
+	"github.com/duramendb/duramen/protocol/httpserver"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/tenant/auth"
 )

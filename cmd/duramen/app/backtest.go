@@ -7,9 +7,9 @@ import (
 
 	"github.com/prometheus/prometheus/promql"
 
+	"github.com/duramendb/duramen/alertmanager/amapi"
+	"github.com/duramendb/duramen/alertmanager/state"
 	"github.com/duramendb/duramen/distributor/pushgateway"
-	"github.com/duramendb/duramen/ruler/alertmanager/amapi"
-	"github.com/duramendb/duramen/ruler/alertmanager/state"
 	"github.com/duramendb/duramen/ruler/backtest"
 	"github.com/duramendb/duramen/tenant/auth"
 )

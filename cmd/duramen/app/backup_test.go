@@ -11,10 +11,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/chunkstore/backup"
-	"github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/chunkstore/bucket/identity"
-	"github.com/duramendb/duramen/chunkstore/layout"
+	"github.com/duramendb/duramen/bucket"
+	"github.com/duramendb/duramen/bucket/backup"
+	"github.com/duramendb/duramen/bucket/identity"
+	"github.com/duramendb/duramen/bucket/layout"
 	"github.com/duramendb/duramen/internal/health"
 )
 

@@ -12,7 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/chunkstore/bucket/identity"
+	"github.com/duramendb/duramen/bucket/identity"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/poll"

@@ -10,10 +10,10 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
-	"github.com/duramendb/duramen/chunkstore/bucket/backend"
+	"github.com/duramendb/duramen/bucket/backend"
 	"github.com/duramendb/duramen/internal/health"
-	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/settings/tlsfiles"
+	"github.com/duramendb/duramen/protocol/httpserver"
 )
 
 // certificateSources returns the certificate settings that the process uses.

@@ -5,7 +5,7 @@ import (
 	"flag"
 	"slices"
 
-	"github.com/duramendb/duramen/internal/httpserver"
+	"github.com/duramendb/duramen/protocol/httpserver"
 )
 
 // spansHosts reports whether a setting shows that the cluster has members on other hosts.

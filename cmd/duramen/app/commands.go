@@ -10,11 +10,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/duramendb/duramen/chunkstore/bucket/backend"
+	"github.com/duramendb/duramen/bucket/backend"
 	"github.com/duramendb/duramen/internal/health"
-	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/settings"
 	"github.com/duramendb/duramen/internal/version"
+	"github.com/duramendb/duramen/protocol/httpserver"
 	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/ruler/rulestore"
 	"github.com/duramendb/duramen/tenant"

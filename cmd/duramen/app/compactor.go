@@ -7,8 +7,8 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/duramendb/duramen/chunkstore/backup"
-	"github.com/duramendb/duramen/chunkstore/bucket/backend"
+	"github.com/duramendb/duramen/bucket/backend"
+	"github.com/duramendb/duramen/bucket/backup"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
 	"github.com/duramendb/duramen/compactor"
@@ -16,11 +16,11 @@ import (
 	"github.com/duramendb/duramen/compactor/plan"
 	"github.com/duramendb/duramen/compactor/reconcile"
 	"github.com/duramendb/duramen/internal/fsutil"
-	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ruler/rulestore"
 	"github.com/duramendb/duramen/tenant/auth"
+	"github.com/duramendb/duramen/tenant/budget/memory"
 )
 
 // compactorRole merges blocks, and deletes what the bucket no longer needs.

@@ -8,15 +8,14 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/duramendb/duramen/chunkstore/backup"
-	"github.com/duramendb/duramen/chunkstore/bucket/backend"
+	"github.com/duramendb/duramen/bucket/backend"
+	"github.com/duramendb/duramen/bucket/backup"
 	"github.com/duramendb/duramen/chunkstore/bucketstore"
 	"github.com/duramendb/duramen/compactor"
 	"github.com/duramendb/duramen/compactor/reconcile"
 	"github.com/duramendb/duramen/distributor"
 	"github.com/duramendb/duramen/ingester"
 	"github.com/duramendb/duramen/internal/logging"
-	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/rpc/grpcpool"
 	"github.com/duramendb/duramen/internal/settings"
 	"github.com/duramendb/duramen/internal/tracing"
@@ -26,6 +25,7 @@ import (
 	"github.com/duramendb/duramen/ring/instance"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/tenant/auth"
+	"github.com/duramendb/duramen/tenant/budget/memory"
 	"github.com/duramendb/duramen/web"
 )
 

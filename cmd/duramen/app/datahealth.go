@@ -12,8 +12,8 @@ import (
 	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
 	alerts "github.com/duramendb/duramen/deploy/prometheus"
 	"github.com/duramendb/duramen/distributor/ruleresults"
-	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/tenant"
 )

@@ -14,7 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ruler/alertmanager/delivery"
+	"github.com/duramendb/duramen/alertmanager/delivery"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/faketime"
 	"github.com/duramendb/duramen/test/issuertest"

@@ -8,21 +8,21 @@ import (
 
 	"github.com/duramendb/duramen/admin"
 	"github.com/duramendb/duramen/distributor"
-	"github.com/duramendb/duramen/distributor/exposition"
 	"github.com/duramendb/duramen/distributor/haaudit"
 	"github.com/duramendb/duramen/distributor/hapair"
-	"github.com/duramendb/duramen/distributor/influx"
-	"github.com/duramendb/duramen/distributor/otlp"
+	"github.com/duramendb/duramen/distributor/ingest/exposition"
+	"github.com/duramendb/duramen/distributor/ingest/influx"
+	"github.com/duramendb/duramen/distributor/ingest/otlp"
 	"github.com/duramendb/duramen/distributor/replication"
 	"github.com/duramendb/duramen/ingester/rpc"
-	"github.com/duramendb/duramen/internal/httpserver"
-	"github.com/duramendb/duramen/internal/inflight"
-	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/service"
-	"github.com/duramendb/duramen/internal/writestatus"
+	"github.com/duramendb/duramen/protocol/httpserver"
+	"github.com/duramendb/duramen/protocol/writestatus"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/locallimits"
 	"github.com/duramendb/duramen/ruler/rulercluster"
+	"github.com/duramendb/duramen/tenant/budget/inflight"
+	"github.com/duramendb/duramen/tenant/budget/memory"
 )
 
 // distributorRole receives writes and passes them to the ingesters. A ruler has a distributor without routes.

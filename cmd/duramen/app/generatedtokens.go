@@ -12,13 +12,13 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/chunkstore/bucket/backend"
-	"github.com/duramendb/duramen/chunkstore/bucket/identity"
-	"github.com/duramendb/duramen/chunkstore/layout"
+	"github.com/duramendb/duramen/bucket"
+	"github.com/duramendb/duramen/bucket/backend"
+	"github.com/duramendb/duramen/bucket/identity"
+	"github.com/duramendb/duramen/bucket/layout"
 	"github.com/duramendb/duramen/internal/datadir"
 	"github.com/duramendb/duramen/internal/fsutil"
-	"github.com/duramendb/duramen/internal/httpserver"
+	"github.com/duramendb/duramen/protocol/httpserver"
 	"github.com/duramendb/duramen/tenant/auth"
 )
 

@@ -9,9 +9,9 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/internal/memory"
-	"github.com/duramendb/duramen/ruler/alertmanager"
+	"github.com/duramendb/duramen/alertmanager"
+	"github.com/duramendb/duramen/bucket"
+	"github.com/duramendb/duramen/tenant/budget/memory"
 )
 
 // Host replaces the machine of a process, so that test/simulation can run a cluster in one program.

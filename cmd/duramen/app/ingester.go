@@ -10,13 +10,13 @@ import (
 	"github.com/duramendb/duramen/ingester"
 	"github.com/duramendb/duramen/ingester/membership"
 	"github.com/duramendb/duramen/ingester/rpc"
-	"github.com/duramendb/duramen/internal/cores"
-	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/rpc/grpcserver"
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 	"github.com/duramendb/duramen/ring/locallimits"
 	"github.com/duramendb/duramen/tenant/auth"
+	"github.com/duramendb/duramen/tenant/budget/cores"
+	"github.com/duramendb/duramen/tenant/budget/memory"
 )
 
 // ingesterRole stores recent samples and uploads them to the bucket.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ruler/alertmanager/amapi"
+	"github.com/duramendb/duramen/alertmanager/amapi"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/poll"
 )

@@ -6,14 +6,14 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/duramendb/duramen/chunkstore/bucket/backend"
-	"github.com/duramendb/duramen/chunkstore/bucket/cloud"
+	"github.com/duramendb/duramen/bucket/backend"
+	"github.com/duramendb/duramen/bucket/cloud"
 	"github.com/duramendb/duramen/internal/health"
-	"github.com/duramendb/duramen/internal/memaccount"
-	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/settings"
 	"github.com/duramendb/duramen/internal/unitfmt"
+	"github.com/duramendb/duramen/tenant/budget/memaccount"
+	"github.com/duramendb/duramen/tenant/budget/memory"
 )
 
 // memoryPlan detects the memory limit, and divides it among the components of the configured roles.

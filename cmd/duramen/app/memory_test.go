@@ -11,7 +11,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/health"
-	"github.com/duramendb/duramen/internal/memory"
+	"github.com/duramendb/duramen/tenant/budget/memory"
 )
 
 // TestEveryComponentHasMemoryBudget checks that the plan and the wiring agree for every target.

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/duramendb/duramen/distributor/otlp"
-	"github.com/duramendb/duramen/internal/httpserver"
+	"github.com/duramendb/duramen/distributor/ingest/otlp"
+	"github.com/duramendb/duramen/protocol/httpserver"
 )
 
 // rolePaths lists the paths that need a role. The first match applies. A test compares the patterns

@@ -8,8 +8,8 @@ import (
 	"strings"
 
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/settings"
+	"github.com/duramendb/duramen/protocol/httpserver"
 	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/tenant/auth"

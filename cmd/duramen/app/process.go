@@ -13,20 +13,20 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"github.com/duramendb/duramen/admin"
-	"github.com/duramendb/duramen/internal/cores"
 	"github.com/duramendb/duramen/internal/datadir"
-	"github.com/duramendb/duramen/internal/foreignparams"
 	"github.com/duramendb/duramen/internal/gaugefunc"
 	"github.com/duramendb/duramen/internal/health"
-	"github.com/duramendb/duramen/internal/httpserver"
-	"github.com/duramendb/duramen/internal/inflight"
-	"github.com/duramendb/duramen/internal/memaccount"
-	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/tracing"
 	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/internal/wallclock"
+	"github.com/duramendb/duramen/protocol/foreignparams"
+	"github.com/duramendb/duramen/protocol/httpserver"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/budget/cores"
+	"github.com/duramendb/duramen/tenant/budget/inflight"
+	"github.com/duramendb/duramen/tenant/budget/memaccount"
+	"github.com/duramendb/duramen/tenant/budget/memory"
 )
 
 // processCore holds the configuration and the resources of the whole process, and the list of its components.

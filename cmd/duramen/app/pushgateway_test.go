@@ -23,7 +23,7 @@ import (
 	"github.com/prometheus/prometheus/storage"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/bucket"
 	"github.com/duramendb/duramen/distributor/pushgateway"
 	"github.com/duramendb/duramen/distributor/ruleresults"
 	"github.com/duramendb/duramen/internal/service"

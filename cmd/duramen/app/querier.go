@@ -11,7 +11,6 @@ import (
 	"github.com/duramendb/duramen/ingester/membership"
 	"github.com/duramendb/duramen/ingester/rpc"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/rpc/grpcpool"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/querier"
@@ -24,6 +23,7 @@ import (
 	"github.com/duramendb/duramen/ring/locallimits"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/tenant/auth"
+	"github.com/duramendb/duramen/tenant/budget/memory"
 )
 
 // querierRole evaluates queries. A ruler has a querier without routes.

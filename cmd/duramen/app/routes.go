@@ -7,17 +7,17 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"github.com/duramendb/duramen/alertmanager/amapi"
 	"github.com/duramendb/duramen/ingester/membership"
-	"github.com/duramendb/duramen/internal/foreignparams"
 	"github.com/duramendb/duramen/internal/fsutil"
-	"github.com/duramendb/duramen/internal/httpserver"
-	"github.com/duramendb/duramen/internal/inflight"
 	"github.com/duramendb/duramen/internal/logging"
-	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/service"
-	"github.com/duramendb/duramen/ruler/alertmanager/amapi"
+	"github.com/duramendb/duramen/protocol/foreignparams"
+	"github.com/duramendb/duramen/protocol/httpserver"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/tenant/auth"
+	"github.com/duramendb/duramen/tenant/budget/inflight"
+	"github.com/duramendb/duramen/tenant/budget/memory"
 )
 
 // apiPrefix is the path prefix of the Prometheus HTTP API. Cortex and Mimir use the same prefix.

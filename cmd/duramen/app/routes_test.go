@@ -18,7 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/health"
-	"github.com/duramendb/duramen/internal/httpserver"
+	"github.com/duramendb/duramen/protocol/httpserver"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/tenant/auth"
 )

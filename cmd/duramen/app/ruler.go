@@ -11,19 +11,19 @@ import (
 	"github.com/prometheus/prometheus/storage"
 
 	"github.com/duramendb/duramen/admin/selfmonitoring"
+	"github.com/duramendb/duramen/alertmanager"
+	"github.com/duramendb/duramen/alertmanager/amapi"
 	"github.com/duramendb/duramen/distributor/pushgateway"
 	"github.com/duramendb/duramen/distributor/ruleresults"
-	"github.com/duramendb/duramen/internal/inflight"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/ruler"
-	"github.com/duramendb/duramen/ruler/alertmanager"
-	"github.com/duramendb/duramen/ruler/alertmanager/amapi"
 	"github.com/duramendb/duramen/ruler/crashloop"
 	"github.com/duramendb/duramen/ruler/notify"
 	"github.com/duramendb/duramen/ruler/rulercluster"
 	"github.com/duramendb/duramen/ruler/rulesapi"
 	"github.com/duramendb/duramen/ruler/rulestore"
+	"github.com/duramendb/duramen/tenant/budget/inflight"
 )
 
 // rulerRole evaluates rules and sends notifications. A querier has only the parts that serve their APIs.

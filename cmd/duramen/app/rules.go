@@ -8,8 +8,8 @@ import (
 	v1 "github.com/prometheus/prometheus/web/api/v1"
 
 	"github.com/duramendb/duramen/admin/selfmonitoring"
-	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/protocol/httpserver"
 	"github.com/duramendb/duramen/ruler/notify"
 	"github.com/duramendb/duramen/ruler/rulercluster"
 	"github.com/duramendb/duramen/ruler/rulesapi"

@@ -9,12 +9,12 @@ import (
 
 	"github.com/grafana/regexp"
 
+	"github.com/duramendb/duramen/alertmanager"
 	"github.com/duramendb/duramen/internal/settings"
 	"github.com/duramendb/duramen/internal/settings/bytesize"
 	"github.com/duramendb/duramen/internal/settings/duration"
 	"github.com/duramendb/duramen/internal/settings/tlsfiles"
 	"github.com/duramendb/duramen/ruler"
-	"github.com/duramendb/duramen/ruler/alertmanager"
 	"github.com/duramendb/duramen/ruler/notify"
 	"github.com/duramendb/duramen/tenant"
 )

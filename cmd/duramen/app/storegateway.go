@@ -5,14 +5,14 @@ import (
 	"net/http"
 	"path/filepath"
 
-	"github.com/duramendb/duramen/chunkstore/bucket/backend"
+	"github.com/duramendb/duramen/bucket/backend"
 	"github.com/duramendb/duramen/chunkstore/bucketstore"
 	"github.com/duramendb/duramen/chunkstore/cache"
 	"github.com/duramendb/duramen/chunkstore/reader"
-	"github.com/duramendb/duramen/internal/httpserver"
-	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/protocol/httpserver"
 	"github.com/duramendb/duramen/storegateway"
+	"github.com/duramendb/duramen/tenant/budget/memory"
 )
 
 // gatewayRole reads blocks from the bucket, directly or through the store-gateways of the ring.

@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/admin"
-	"github.com/duramendb/duramen/chunkstore/bucket/identity"
+	"github.com/duramendb/duramen/bucket/identity"
 	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/test/poll"
 )

@@ -13,10 +13,10 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
+	objects "github.com/duramendb/duramen/bucket"
+	"github.com/duramendb/duramen/bucket/identity"
+	"github.com/duramendb/duramen/bucket/layout"
 	"github.com/duramendb/duramen/chunkstore/block"
-	objects "github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/chunkstore/bucket/identity"
-	"github.com/duramendb/duramen/chunkstore/layout"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 )

@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/compactor/reconcile"
 	"github.com/duramendb/duramen/internal/errkind"

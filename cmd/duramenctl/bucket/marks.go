@@ -5,8 +5,8 @@ import (
 	"context"
 	"errors"
 
+	"github.com/duramendb/duramen/bucket"
 	"github.com/duramendb/duramen/chunkstore/block"
-	"github.com/duramendb/duramen/chunkstore/bucket"
 )
 
 // clearDeletionMarks deletes the destination's deletion marks of each listed block that has none in the source.

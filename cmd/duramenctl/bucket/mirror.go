@@ -10,8 +10,8 @@ import (
 	"io"
 	"slices"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/chunkstore/layout"
+	"github.com/duramendb/duramen/bucket"
+	"github.com/duramendb/duramen/bucket/layout"
 )
 
 // maxMirroredBytes limits a mirrored object. It is the limit of metric metadata before compression.

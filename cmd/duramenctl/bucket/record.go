@@ -7,8 +7,8 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/chunkstore/bucket/identity"
+	"github.com/duramendb/duramen/bucket"
+	"github.com/duramendb/duramen/bucket/identity"
 )
 
 // recordPrefix is followed by the tenant ID.

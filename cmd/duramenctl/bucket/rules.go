@@ -8,8 +8,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/chunkstore/bucket/versions"
+	"github.com/duramendb/duramen/bucket"
+	"github.com/duramendb/duramen/bucket/versions"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/ruler/rulestore"
 	"github.com/duramendb/duramen/tenant"

@@ -7,9 +7,9 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/duramendb/duramen/bucket"
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/blockcheck"
-	"github.com/duramendb/duramen/chunkstore/bucket"
 )
 
 // verifyFlag is the value of -verify. Without a value, the flag selects verifyBlocks.

@@ -10,7 +10,7 @@ import (
 	"path/filepath"
 	"sync"
 
-	"github.com/duramendb/duramen/internal/httpserver"
+	"github.com/duramendb/duramen/protocol/httpserver"
 	"github.com/duramendb/duramen/tenant/auth"
 )
 

@@ -15,9 +15,9 @@ import (
 	"os"
 	"strings"
 
-	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/settings/tlsfiles"
 	"github.com/duramendb/duramen/internal/version"
+	"github.com/duramendb/duramen/protocol/httpserver"
 	"github.com/duramendb/duramen/tenant"
 )
 

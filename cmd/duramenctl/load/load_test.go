@@ -17,7 +17,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
-	"github.com/duramendb/duramen/internal/loadtest/loadledger"
+	"github.com/duramendb/duramen/cmd/duramenctl/load/loadledger"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

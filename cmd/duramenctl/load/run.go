@@ -11,9 +11,9 @@ import (
 	"github.com/prometheus/common/model"
 
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
-	"github.com/duramendb/duramen/internal/loadtest/loadplan"
-	"github.com/duramendb/duramen/internal/loadtest/seriesgen"
-	"github.com/duramendb/duramen/internal/loadtest/writeclient"
+	"github.com/duramendb/duramen/cmd/duramenctl/load/loadplan"
+	"github.com/duramendb/duramen/cmd/duramenctl/load/seriesgen"
+	"github.com/duramendb/duramen/cmd/duramenctl/load/writeclient"
 	"github.com/duramendb/duramen/internal/settings/duration"
 	"github.com/duramendb/duramen/internal/unitfmt"
 	"github.com/duramendb/duramen/tenant"

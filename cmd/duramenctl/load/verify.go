@@ -11,9 +11,9 @@ import (
 
 	"github.com/duramendb/duramen/cmd/duramenctl/blocks"
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
-	"github.com/duramendb/duramen/internal/loadtest/loadledger"
-	"github.com/duramendb/duramen/internal/loadtest/loadplan"
-	"github.com/duramendb/duramen/internal/loadtest/loadverify"
+	"github.com/duramendb/duramen/cmd/duramenctl/load/loadledger"
+	"github.com/duramendb/duramen/cmd/duramenctl/load/loadplan"
+	"github.com/duramendb/duramen/cmd/duramenctl/load/loadverify"
 	"github.com/duramendb/duramen/internal/settings/duration"
 )
 

@@ -18,7 +18,7 @@ import (
 
 	"github.com/prometheus/prometheus/model/labels"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/cmd/duramenctl/target"

@@ -24,8 +24,8 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
-	"github.com/duramendb/duramen/chunkstore/bucket/backend"
-	"github.com/duramendb/duramen/chunkstore/bucket/identity"
+	"github.com/duramendb/duramen/bucket/backend"
+	"github.com/duramendb/duramen/bucket/identity"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/internal/settings"

@@ -15,7 +15,7 @@ import (
 	"github.com/prometheus/prometheus/tsdb"
 
 	"github.com/duramendb/duramen/chunkstore/block"
-	"github.com/duramendb/duramen/internal/samplemerge"
+	"github.com/duramendb/duramen/chunkstore/codec/samplemerge"
 )
 
 // Estimates of the memory in bytes that a head uses when it is empty, per series and per sample.

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"path"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/chunkstore/receipt"
+	"github.com/duramendb/duramen/bucket"
+	"github.com/duramendb/duramen/bucket/receipt"
 	"github.com/duramendb/duramen/ring/record"
 )
 

@@ -4,8 +4,8 @@ import (
 	"context"
 	"errors"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/chunkstore/bucket/versions"
+	"github.com/duramendb/duramen/bucket"
+	"github.com/duramendb/duramen/bucket/versions"
 	"github.com/duramendb/duramen/ring/record"
 )
 

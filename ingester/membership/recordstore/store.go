@@ -16,8 +16,8 @@ import (
 	"reflect"
 	"time"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/chunkstore/bucket/versions"
+	"github.com/duramendb/duramen/bucket"
+	"github.com/duramendb/duramen/bucket/versions"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ring/record"

@@ -1,7 +1,7 @@
 // Package rpcframe sends hand-encoded messages over gRPC as raw bytes with a checksum. Codec is the
 // gRPC codec for a Frame, and Decoder and AppendText read and write the fields inside a frame. The
 // package does not interpret frames. It does not register the codec globally, so clients and
-// servers must set Codec in their gRPC options. Package internal/rpc/seriesrpc defines a protocol on
+// servers must set Codec in their gRPC options. Package protocol/seriesrpc defines a protocol on
 // top of it.
 package rpcframe
 

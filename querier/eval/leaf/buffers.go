@@ -5,8 +5,8 @@ import (
 
 	"github.com/prometheus/prometheus/promql"
 
-	"github.com/duramendb/duramen/internal/packchunk"
-	"github.com/duramendb/duramen/internal/xorchunk"
+	"github.com/duramendb/duramen/chunkstore/codec/packchunk"
+	"github.com/duramendb/duramen/chunkstore/codec/xorchunk"
 )
 
 // maxPooledElements bounds the capacity of the slices that Buffers keeps. Only unusually long

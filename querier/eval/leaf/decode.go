@@ -7,9 +7,9 @@ import (
 	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 
-	"github.com/duramendb/duramen/internal/packchunk"
-	"github.com/duramendb/duramen/internal/samplemerge"
-	"github.com/duramendb/duramen/internal/xorchunk"
+	"github.com/duramendb/duramen/chunkstore/codec/packchunk"
+	"github.com/duramendb/duramen/chunkstore/codec/samplemerge"
+	"github.com/duramendb/duramen/chunkstore/codec/xorchunk"
 	"github.com/duramendb/duramen/querier/eval/array"
 )
 

@@ -10,8 +10,8 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunks"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/packchunk"
-	"github.com/duramendb/duramen/internal/samplemerge"
+	"github.com/duramendb/duramen/chunkstore/codec/packchunk"
+	"github.com/duramendb/duramen/chunkstore/codec/samplemerge"
 )
 
 func TestDecoderRejectsHistograms(t *testing.T) {

@@ -12,8 +12,8 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunks"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/packchunk"
-	"github.com/duramendb/duramen/internal/samplemerge"
+	"github.com/duramendb/duramen/chunkstore/codec/packchunk"
+	"github.com/duramendb/duramen/chunkstore/codec/samplemerge"
 	"github.com/duramendb/duramen/querier/eval/array"
 )
 

@@ -8,11 +8,11 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/storage"
 
+	"github.com/duramendb/duramen/chunkstore/codec/samplemerge"
 	"github.com/duramendb/duramen/chunkstore/rollup"
-	"github.com/duramendb/duramen/internal/delta"
-	"github.com/duramendb/duramen/internal/readcost"
-	"github.com/duramendb/duramen/internal/samplemerge"
+	"github.com/duramendb/duramen/protocol/delta"
 	"github.com/duramendb/duramen/querier/eval/array"
+	"github.com/duramendb/duramen/tenant/budget/readcost"
 )
 
 const (

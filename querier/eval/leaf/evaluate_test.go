@@ -18,8 +18,8 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/querier/eval/array"
+	"github.com/duramendb/duramen/tenant/budget/readcost"
 	"github.com/duramendb/duramen/test/faketime"
 	"github.com/duramendb/duramen/test/testseed"
 )

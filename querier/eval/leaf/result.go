@@ -11,8 +11,8 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 
 	"github.com/duramendb/duramen/chunkstore/rollup"
-	"github.com/duramendb/duramen/internal/matchfilter"
 	"github.com/duramendb/duramen/querier/eval/array"
+	"github.com/duramendb/duramen/tenant/inputcost/matchfilter"
 )
 
 // result accumulates the output series of one PromQL subexpression (a Leaf) while it is evaluated.

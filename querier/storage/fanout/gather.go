@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/internal/readcost"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 	"github.com/duramendb/duramen/querier/storage/tiered"
 	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/tenant/budget/readcost"
 )
 
 const (

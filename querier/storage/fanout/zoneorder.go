@@ -8,7 +8,7 @@ import (
 
 	"github.com/prometheus/prometheus/util/annotations"
 
-	"github.com/duramendb/duramen/internal/incomplete"
+	"github.com/duramendb/duramen/protocol/incomplete"
 	"github.com/duramendb/duramen/ring"
 )
 

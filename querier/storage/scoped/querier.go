@@ -17,10 +17,10 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/reader"
 	"github.com/duramendb/duramen/chunkstore/rollup"
-	"github.com/duramendb/duramen/internal/matchfilter"
 	"github.com/duramendb/duramen/querier/resultcache"
 	"github.com/duramendb/duramen/querier/storage/tiered"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/inputcost/matchfilter"
 )
 
 // Querier has the methods of a tiered.Querier, for a scope. It ignores the tenant in the context of

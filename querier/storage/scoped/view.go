@@ -7,8 +7,8 @@ import (
 	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/model/labels"
 
-	"github.com/duramendb/duramen/internal/matchfilter"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/inputcost/matchfilter"
 )
 
 // renamePrefix is added to a stored label that would collide with tenant.Label.

@@ -10,7 +10,7 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/incomplete"
+	"github.com/duramendb/duramen/protocol/incomplete"
 )
 
 // gapLogInterval is the minimum time between two log lines about gaps with the same outcome.

@@ -22,10 +22,10 @@ import (
 	"github.com/prometheus/prometheus/tsdb"
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 
+	"github.com/duramendb/duramen/bucket"
 	"github.com/duramendb/duramen/chunkstore/block"
-	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/cmd/duramenctl/load/procstat"
 	"github.com/duramendb/duramen/compactor/merge"
-	"github.com/duramendb/duramen/internal/loadtest/procstat"
 	"github.com/duramendb/duramen/test/blockgen"
 )
 

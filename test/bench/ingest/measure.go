@@ -15,11 +15,11 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/duramendb/duramen/internal/loadtest/loadgen"
-	"github.com/duramendb/duramen/internal/loadtest/loadplan"
-	"github.com/duramendb/duramen/internal/loadtest/procstat"
-	"github.com/duramendb/duramen/internal/loadtest/seriesgen"
-	"github.com/duramendb/duramen/internal/loadtest/writeclient"
+	"github.com/duramendb/duramen/cmd/duramenctl/load/loadgen"
+	"github.com/duramendb/duramen/cmd/duramenctl/load/loadplan"
+	"github.com/duramendb/duramen/cmd/duramenctl/load/procstat"
+	"github.com/duramendb/duramen/cmd/duramenctl/load/seriesgen"
+	"github.com/duramendb/duramen/cmd/duramenctl/load/writeclient"
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/process"
 )

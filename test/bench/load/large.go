@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/duramendb/duramen/internal/loadtest/loadplan"
+	"github.com/duramendb/duramen/cmd/duramenctl/load/loadplan"
 	"github.com/duramendb/duramen/test/e2e/client"
 )
 

@@ -14,7 +14,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/duramendb/duramen/internal/loadtest/loadgen"
+	"github.com/duramendb/duramen/cmd/duramenctl/load/loadgen"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/test/e2e/process"
 )

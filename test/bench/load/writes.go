@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/duramendb/duramen/internal/loadtest/loadplan"
+	"github.com/duramendb/duramen/cmd/duramenctl/load/loadplan"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/test/e2e/client"
 )

@@ -12,7 +12,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/duramendb/duramen/internal/loadtest/loadplan"
+	"github.com/duramendb/duramen/cmd/duramenctl/load/loadplan"
 	"github.com/duramendb/duramen/test/e2e/client"
 )
 

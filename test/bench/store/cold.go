@@ -7,7 +7,7 @@ import (
 	"runtime"
 	"time"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/bucket"
 	"github.com/duramendb/duramen/test/countbucket"
 	"github.com/duramendb/duramen/test/cputime"
 )

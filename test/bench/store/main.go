@@ -17,7 +17,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/bucket"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/test/blockgen"
 	"github.com/duramendb/duramen/test/cputime"

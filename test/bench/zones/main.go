@@ -10,7 +10,7 @@ import (
 	"os/signal"
 	"time"
 
-	"github.com/duramendb/duramen/internal/loadtest/seriesgen"
+	"github.com/duramendb/duramen/cmd/duramenctl/load/seriesgen"
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/cluster"
 	"github.com/duramendb/duramen/test/e2e/process"

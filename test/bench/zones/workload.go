@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/duramendb/duramen/internal/loadtest/seriesgen"
+	"github.com/duramendb/duramen/cmd/duramenctl/load/seriesgen"
 	"github.com/duramendb/duramen/test/e2e/client"
 )
 

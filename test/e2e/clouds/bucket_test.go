@@ -12,9 +12,9 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/chunkstore/bucket/backend"
-	"github.com/duramendb/duramen/chunkstore/bucket/buckettest"
+	"github.com/duramendb/duramen/bucket"
+	"github.com/duramendb/duramen/bucket/backend"
+	"github.com/duramendb/duramen/bucket/buckettest"
 	"github.com/duramendb/duramen/test/faultproxy"
 )
 

@@ -17,11 +17,11 @@ import (
 	"github.com/klauspost/compress/s2"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/duramendb/duramen/internal/loadtest/loadledger"
-	"github.com/duramendb/duramen/internal/loadtest/loadplan"
-	"github.com/duramendb/duramen/internal/loadtest/loadverify"
-	"github.com/duramendb/duramen/internal/loadtest/seriesgen"
-	"github.com/duramendb/duramen/internal/loadtest/writeclient"
+	"github.com/duramendb/duramen/cmd/duramenctl/load/loadledger"
+	"github.com/duramendb/duramen/cmd/duramenctl/load/loadplan"
+	"github.com/duramendb/duramen/cmd/duramenctl/load/loadverify"
+	"github.com/duramendb/duramen/cmd/duramenctl/load/seriesgen"
+	"github.com/duramendb/duramen/cmd/duramenctl/load/writeclient"
 	"github.com/duramendb/duramen/internal/service"
 )
 

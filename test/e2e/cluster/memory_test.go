@@ -11,8 +11,8 @@ import (
 	"github.com/klauspost/compress/s2"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/loadtest/loadplan"
-	"github.com/duramendb/duramen/internal/loadtest/writeclient"
+	"github.com/duramendb/duramen/cmd/duramenctl/load/loadplan"
+	"github.com/duramendb/duramen/cmd/duramenctl/load/writeclient"
 )
 
 // maxMemoryGrowth is the additional memory, in bytes, that a distributor may use while ingesters

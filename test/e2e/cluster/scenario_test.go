@@ -13,8 +13,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/loadtest/loadledger"
-	"github.com/duramendb/duramen/internal/loadtest/loadverify"
+	"github.com/duramendb/duramen/cmd/duramenctl/load/loadledger"
+	"github.com/duramendb/duramen/cmd/duramenctl/load/loadverify"
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/poll"
 )

@@ -15,8 +15,8 @@ import (
 	"github.com/oklog/ulid/v2"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/chunkstore/bucket/s3"
+	"github.com/duramendb/duramen/bucket"
+	"github.com/duramendb/duramen/bucket/s3"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/test/blockgen"
 	"github.com/duramendb/duramen/test/e2e/client"

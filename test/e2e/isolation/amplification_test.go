@@ -15,7 +15,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/memory"
+	"github.com/duramendb/duramen/tenant/budget/memory"
 	"github.com/duramendb/duramen/test/hostileinput"
 	"github.com/duramendb/duramen/test/issuertest"
 	"github.com/duramendb/duramen/test/poll"

@@ -19,8 +19,8 @@ import (
 	"github.com/prometheus/prometheus/promql"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/chunkstore/bucket/s3"
+	"github.com/duramendb/duramen/bucket"
+	"github.com/duramendb/duramen/bucket/s3"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/test/e2e/client"

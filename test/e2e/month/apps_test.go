@@ -7,7 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/loadtest/loadplan"
+	"github.com/duramendb/duramen/cmd/duramenctl/load/loadplan"
 	"github.com/duramendb/duramen/test/e2e/cluster"
 	"github.com/duramendb/duramen/test/e2e/ledger"
 	"github.com/duramendb/duramen/test/poll"

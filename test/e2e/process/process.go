@@ -20,7 +20,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/duramendb/duramen/internal/loadtest/procstat"
+	"github.com/duramendb/duramen/cmd/duramenctl/load/procstat"
 	"github.com/duramendb/duramen/test/repo"
 )
 

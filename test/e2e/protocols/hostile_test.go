@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.opentelemetry.io/collector/pdata/pmetric"
 
-	"github.com/duramendb/duramen/distributor/otlp"
+	"github.com/duramendb/duramen/distributor/ingest/otlp"
 	"github.com/duramendb/duramen/test/e2e/processtest"
 	"github.com/duramendb/duramen/test/otlptest"
 )

@@ -17,8 +17,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
-	"github.com/duramendb/duramen/internal/loadtest/loadledger"
-	"github.com/duramendb/duramen/internal/loadtest/loadplan"
+	"github.com/duramendb/duramen/cmd/duramenctl/load/loadledger"
+	"github.com/duramendb/duramen/cmd/duramenctl/load/loadplan"
 	"github.com/duramendb/duramen/internal/settings/duration"
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/process"

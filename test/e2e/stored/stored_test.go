@@ -19,8 +19,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/chunkstore/layout"
+	"github.com/duramendb/duramen/bucket"
+	"github.com/duramendb/duramen/bucket/layout"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/test/e2e/client"

@@ -20,7 +20,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/tombstone"
 	"github.com/duramendb/duramen/compactor"
 	"github.com/duramendb/duramen/compactor/plan"
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/testseed"

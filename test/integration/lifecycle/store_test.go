@@ -9,8 +9,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/chunkstore/bucket/s3"
+	"github.com/duramendb/duramen/bucket"
+	"github.com/duramendb/duramen/bucket/s3"
 	"github.com/duramendb/duramen/test/e2e/bucketcheck"
 	"github.com/duramendb/duramen/test/faultbucket"
 	"github.com/duramendb/duramen/test/faultproxy"

@@ -22,15 +22,15 @@ import (
 	"github.com/prometheus/prometheus/storage"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/bucket"
 	"github.com/duramendb/duramen/chunkstore/bucketstore"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/distributor"
 	"github.com/duramendb/duramen/ingester"
-	"github.com/duramendb/duramen/internal/inflight"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/budget/inflight"
 	"github.com/duramendb/duramen/test/tenanttest"
 )
 

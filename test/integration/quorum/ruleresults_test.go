@@ -12,9 +12,9 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/chunkstore/codec/samplemerge"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/internal/samplemerge"
+	"github.com/duramendb/duramen/protocol/ingesterapi"
 	"github.com/duramendb/duramen/test/poll"
 	"github.com/duramendb/duramen/test/samples"
 )
