@@ -1,5 +1,5 @@
 // Package protocolmodel checks the membership protocol by exhaustive search of small clusters.
-// Decision 0083 specifies the protocol and lists the limits of the model.
+// ring/docs/membership.md specifies the protocol and lists the limits of the model.
 //
 // The model schedules the steps and the faults. The decisions come from the product: ring/record changes the
 // record, ring/diskstate admits writes and proves starts, and package ring selects the zones and the quorums.

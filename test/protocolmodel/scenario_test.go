@@ -7,7 +7,7 @@ type scenario struct {
 }
 
 // scenarios lists the configurations in which the protocol must be safe and live. If one fails,
-// change the protocol and decision 0083. Do not reduce its bounds.
+// change the protocol and ring/docs/membership.md. Do not reduce its bounds.
 var scenarios = []scenario{
 	{
 		name: "three-zones/bootstrap", size: medium,
