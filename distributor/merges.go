@@ -15,7 +15,7 @@ import (
 
 // This file finds the received series that relabeling merges into one stored series. The received series that
 // was the last to appear owns the stored series. It displaces the former owner, whose cache entry gets a mark.
-// Cached series without that mark cost nothing. See docs/decisions/0092-relabeling-runs-once-per-series.md.
+// Cached series without that mark cost nothing. See docs/concepts/write-path.md#relabeling.
 
 const (
 	// ownerBytes is the memory of an entry in ownerTable.owners, with room to grow.

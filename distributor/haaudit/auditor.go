@@ -2,7 +2,7 @@
 // of each standby's series, and checks that the ingesters have these series from the leader. The result
 // does not depend on which distributor receives the leader's requests.
 //
-// See docs/decisions/0078-lost-and-merged-streams-are-reported.md.
+// See docs/concepts/write-path.md#audits-of-ha-pairs.
 package haaudit
 
 import (

@@ -4,7 +4,7 @@
 //
 // The samples are the only state of a group. Every pushed series has the label push_group, and a
 // series belongs to its group until it gets a stale marker. Any ruler can therefore serve a push or
-// take over the repetition. See docs/decisions/0045-pushed-values-are-repeated-from-samples.md.
+// take over the repetition. See docs/concepts/write-path.md#pushed-values.
 //
 // New creates a Gateway. Gateway.ServeHTTP serves pushes, and Gateway.Run repeats the values.
 package pushgateway

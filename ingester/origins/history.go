@@ -3,7 +3,7 @@
 //
 // A History holds the ingesterapi.Origin of the stored samples of one TSDB. A run is a time range in which all
 // samples of a series have one origin. Most series need only one run. See
-// docs/decisions/0084-samples-carry-their-origin.md.
+// docs/concepts/write-path.md#retries-and-collisions.
 package origins
 
 import (

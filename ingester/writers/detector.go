@@ -3,7 +3,7 @@
 //
 // A Detector compares each sample with the previous sample of its series (table.go). If the value of a
 // counter or a start timestamp decreases, it watches the series' next samples for a pattern that a single
-// writer does not produce (watch.go). See docs/decisions/0079-ingesters-detect-several-writers.md.
+// writer does not produce (watch.go). See docs/concepts/write-path.md#several-writers.
 package writers
 
 import (

@@ -2,7 +2,7 @@ package ingesterapi
 
 // Origin identifies the data point from which a sample was converted. It holds fingerprints of the properties
 // that labels and timestamps cannot express. It is 0 if the conversion loses nothing, as in remote write.
-// See docs/decisions/0084-samples-carry-their-origin.md.
+// See docs/concepts/write-path.md#retries-and-collisions.
 type Origin uint64
 
 // The high half of an Origin is the stream, which starts with these flags. The low half is the instant.

@@ -4,7 +4,7 @@
 // labels. Points collide if they fall into one millisecond of a series.
 //
 // A Checker compares the points of one request. Ingesters compare requests by the origins of their samples.
-// See docs/decisions/0084-samples-carry-their-origin.md.
+// See docs/concepts/write-path.md#retries-and-collisions.
 package collision
 
 import (
