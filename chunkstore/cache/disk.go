@@ -93,7 +93,7 @@ func (c *DiskConfig) Validate() error {
 //
 // Objects are divided into parts of partBytes bytes. Each cached part has one file, to which byte
 // ranges (extents) are appended. Files are evicted with the same policy as in the Memory cache, so
-// a large scan does not evict frequently read data. See docs/decisions/0022 for measured hit rates.
+// a large scan does not evict frequently read data. BenchmarkDiskHitRate measures the hit rates.
 type Disk struct {
 	dir     string
 	minFree int64

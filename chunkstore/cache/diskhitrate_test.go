@@ -86,7 +86,7 @@ func TestDiskHitRate(t *testing.T) {
 	require.Greater(t, dashboards, 0.9)
 }
 
-// BenchmarkDiskHitRate produces the figures in docs/decisions/0022. Run it with -benchtime=1x.
+// BenchmarkDiskHitRate measures the design in docs/concepts/caching.md#disk-cache. Run it with -benchtime=1x.
 func BenchmarkDiskHitRate(b *testing.B) {
 	for _, l := range traceLoads {
 		b.Run(l.name, func(b *testing.B) {

@@ -1,7 +1,8 @@
 // Package metricmetadata stores the type, help text and unit of each tenant's metric families in the
 // bucket. Ingesters save the metadata, and queriers read it.
 //
-// The bucket holds one entry per family, and the entry that was received last wins. See decision 0046.
+// The bucket holds one entry per family, and the entry that was received last wins.
+// See docs/concepts/storage.md#metric-metadata.
 package metricmetadata
 
 import (
