@@ -1,5 +1,5 @@
 // Package rulememory charges the temporary memory of rules to the account of their tenant. Scratch is
-// the entry point. Decision 0073 explains the design.
+// the entry point. docs/concepts/isolation.md explains the design.
 package rulememory
 
 import (

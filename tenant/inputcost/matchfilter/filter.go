@@ -2,7 +2,8 @@
 //
 // An index runs a matcher against the label values of all series of a tenant. A Filter runs its matchers
 // only against the series that the index has selected, and it can be canceled between any two values. Both
-// select the same series. Split decides which matchers go where. Decision 0068 explains the design.
+// select the same series. Split decides which matchers go where.
+// docs/concepts/isolation.md explains the design.
 //
 // A barrier is a matcher that matches every series. It marks the position in a list of matchers from which
 // a Filter must be used. It passes through every interface and protocol that carries matchers, and a

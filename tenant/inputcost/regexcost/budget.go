@@ -2,7 +2,7 @@
 //
 // Neither compiling a pattern nor matching one value can be canceled, and the length of a pattern
 // does not bound either cost. The package therefore estimates both in advance. Budget is the entry
-// point. Decision 0068 explains the design.
+// point. docs/concepts/isolation.md explains the design.
 //
 // The cost of compiling is measured in work. One unit of work is about one nanosecond of CPU time,
 // or one allocated byte. The cost of matching is measured in steps. A step runs one instruction of

@@ -30,7 +30,7 @@ const (
 	measuredTenant   = "search"
 	concurrentRoutes = 3
 
-	// Series are outside the account. Decision 0070 derives their size from the series limit.
+	// Series are outside the account. docs/concepts/series-and-memory.md derives their size from the series limit.
 	seriesLimit = 10_000
 	seriesBytes = (seriesLimit*3<<10 + 1<<20) * 5 / 4
 
