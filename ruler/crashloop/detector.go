@@ -2,7 +2,7 @@
 //
 // A Detector records the running rules on disk. After repeated crashes, it runs the affected tenants'
 // rules one at a time, so that the next crash identifies one group. See
-// docs/decisions/0069-rule-groups-that-crash-are-skipped.md.
+// docs/concepts/rules.md#rules-that-crash-the-ruler.
 package crashloop
 
 import (
