@@ -162,6 +162,8 @@ func (v *Voter) claim(c claim) (vote, error) {
 	}
 	defer t.mu.Unlock()
 	old, known := t.Pairs[c.Cluster]
+	// A history may grow even if the account is full, because maxTerms bounds it. Forgetting a term would
+	// discard samples, and rejecting the claim would stop a healthy pair.
 	others := t.charge.Bytes() - t.pairBytes(c.Cluster)
 	defer func() { t.charge.Force(others + t.pairBytes(c.Cluster)) }()
 	if !known {
@@ -175,17 +177,6 @@ func (v *Voter) claim(c claim) (vote, error) {
 	}
 
 	h := old.apply(c, now, floor, timeout)
-	if t.charge.Resize(others+historyBytes(c.Cluster, h)) != nil {
-		// Forgetting a term rejects all samples up to its end, so only expired terms may make room. Without
-		// a vote, the distributor makes the client retry.
-		expired := h.last().Until - max(pairRetention, limits.OutOfOrderTimeWindow).Milliseconds()
-		for len(h.Terms) > 1 && h.Terms[0].Until < expired && termsBytes(h.Terms) > termsBytes(old.Terms) {
-			h = h.withoutOldestTerm()
-		}
-		if err := t.charge.Resize(others + historyBytes(c.Cluster, h)); err != nil {
-			return vote{}, err
-		}
-	}
 	before, after := old.last(), h.last()
 	switch {
 	case slices.Equal(h.Terms, old.Terms):

@@ -286,7 +286,7 @@ func TestVoterChargesPairs(t *testing.T) {
 	require.Len(t, v.claimAfter(time.Minute, "known", "b").Terms, 2, "a failover needs no new record")
 }
 
-func TestStandbyRetriesWhileVoterLacksMemoryForItsTerms(t *testing.T) {
+func TestStandbyFillsAllGapsWhileAccountIsFull(t *testing.T) {
 	const outages, period = maxHoles - 1, 2 * time.Minute
 	v := newTestVoter(t, newMemoryStore())
 	start := v.now
@@ -304,63 +304,14 @@ func TestStandbyRetriesWhileVoterLacksMemoryForItsTerms(t *testing.T) {
 	}
 	onlyCopy := func(outage int) time.Time { return start.Add(time.Duration(outage)*period + period/2) }
 
-	release := exhaust(v.accounts)
-	usage := v.accounts.Usage(simTenant)
+	defer exhaust(v.accounts)()
+	before := v.accounts.Usage(simTenant)[memaccount.HAPairs.String()]
 	for i := outages - 1; i >= 0; i-- {
-		require.Contains(t, []Verdict{Store, undecided}, send("b", onlyCopy(i)), "outage %d is discarded", i)
-	}
-	v.now = v.now.Add(absentAfter)
-	require.Equal(t, undecided, b.verdict("b", onlyCopy(0).UnixMilli(), v.now, gap), "a lasting lack of memory")
-	require.Equal(t, Store, send("a", v.now.Add(-absentAfter).Add(lease*time.Millisecond+time.Second)),
-		"the leader needs no memory to extend its term")
-	require.Equal(t, usage, v.accounts.Usage(simTenant))
-
-	release()
-	for i := range outages {
 		require.Equal(t, Store, send("b", onlyCopy(i)), "outage %d", i)
 	}
-}
-
-func TestVoterWithoutMemoryForgetsOnlyExpiredTerms(t *testing.T) {
-	v := newTestVoter(t, newMemoryStore())
-	const window = 2 * pairRetention
-	limits := fixedLimits(simTimeout, 2)
-	limits.OutOfOrderTimeWindow = window
-	v.limits = limits
-	failOver := func(interval time.Duration) (last vote, _ error) {
-		for i := range maxTerms {
-			v.now = v.now.Add(interval)
-			source := Source{"c", fmt.Sprint("replica-", i)}
-			got, err := v.claim(claim{Source: source, Tenant: simTenant, Runs: runAt(v.now)})
-			if err != nil {
-				return last, err
-			}
-			require.Equal(t, source.Replica, got.leader())
-			last = got
-		}
-		return last, nil
-	}
-	charged := func() int64 { return v.accounts.Usage(simTenant)[memaccount.HAPairs.String()] }
-	v.claimAfter(0, "c", "a")
-	usual := charged()
-
-	release := exhaust(v.accounts)
-	short, err := failOver(time.Hour)
-	require.NoError(t, err, "occasional failovers need no memory")
-	require.Less(t, len(short.Terms), maxTerms/2)
-	forgotten := short.Terms[0].From - time.Hour.Milliseconds()
-	require.GreaterOrEqual(t, short.Floor, forgotten+lease, "forgotten time must not be leased again")
-
-	short, err = failOver(simTimeout)
-	require.ErrorIs(t, err, memaccount.ErrExhausted)
-	require.Less(t, short.Floor, v.now.Add(time.Minute-window).UnixMilli())
-	require.Equal(t, usual, charged())
-
-	release()
-	long, err := failOver(simTimeout)
-	require.NoError(t, err)
-	require.Len(t, long.Terms, maxTerms)
-	require.Greater(t, charged(), usual)
+	v.now = v.now.Add(period)
+	require.Equal(t, Store, send("a", v.now), "the leader must be able to return after a gap")
+	require.Greater(t, v.accounts.Usage(simTenant)[memaccount.HAPairs.String()], before)
 }
 
 // A process with 1 GiB has a budget for state of about 36 MiB, of which one tenant gets seven eighths.
