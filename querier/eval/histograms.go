@@ -22,7 +22,7 @@ const histogramCost = 256
 // histogramStatistic returns the operator for histogram_count, histogram_sum or histogram_avg.
 func histogramStatistic(function string) operator {
 	return func(e *evaluation, in []*array.Matrix) (*array.Matrix, error) {
-		err := e.reduceHistograms(in[0], 1, func(_ int, h *histogram.FloatHistogram) float64 {
+		err := e.reduceHistograms(in[0], 1, func(h *histogram.FloatHistogram) float64 {
 			switch function {
 			case "histogram_count":
 				return h.Count
@@ -43,16 +43,14 @@ func histogramStatistic(function string) operator {
 
 // reduceHistograms replaces each native histogram in m with the result of reduce, and removes all
 // other values. cost is the work of one call, measured in floats.
-func (e *evaluation) reduceHistograms(
-	m *array.Matrix, cost int, reduce func(step int, h *histogram.FloatHistogram) float64,
-) error {
+func (e *evaluation) reduceHistograms(m *array.Matrix, cost int, reduce func(*histogram.FloatHistogram) float64) error {
 	for i, row := range m.Rows {
 		if err := e.pace(cost * len(row.Histograms)); err != nil {
 			return err
 		}
 		for step, h := range row.Histograms {
 			if row.Values[step] = array.NoValue(); h != nil {
-				row.Values[step] = reduce(step, h)
+				row.Values[step] = reduce(h)
 			}
 		}
 		m.Rows[i].Values, m.Rows[i].Histograms = row.Values[:len(row.Histograms)], nil
@@ -92,7 +90,7 @@ func (x *quantiles) native(e *evaluation, m *array.Matrix) error {
 	if slices.ContainsFunc(m.Rows, func(r array.Row) bool { return slices.ContainsFunc(r.Values, array.IsValue) }) {
 		return unsupportedError("classic and native histograms")
 	}
-	return e.reduceHistograms(m, histogramCost, func(_ int, h *histogram.FloatHistogram) float64 {
+	return e.reduceHistograms(m, histogramCost, func(h *histogram.FloatHistogram) float64 {
 		quantile, added := promql.HistogramQuantile(x.q, h, "", x.position)
 		x.annotations.Merge(added)
 		return quantile

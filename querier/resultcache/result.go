@@ -139,10 +139,13 @@ func (a *Result) SplitsLongRanges(s Steps) bool {
 	return len(a.TimedAnnotations) > 0 && s.End-s.Start > 6*s.minSplitLength()
 }
 
+// minSplitSteps is the number of steps below which the fixed cost of an evaluation dominates.
+const minSplitSteps = 64
+
 // minSplitLength returns the minimum length, in milliseconds, of the sub-ranges into which an
 // outdated part of a cached query result is split for re-evaluation. Shorter sub-ranges are not
 // worth evaluating separately.
-func (s Steps) minSplitLength() int64 { return max(maxMergeGap, 64*s.Step) }
+func (s Steps) minSplitLength() int64 { return max(maxMergeGap, minSplitSteps*s.Step) }
 
 // mergeNearby sorts the given step ranges and merges the ranges that overlap or are separated by a
 // small gap. It reuses the memory of its argument.
