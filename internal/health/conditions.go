@@ -207,7 +207,7 @@ var conditions = []Condition{
 	{
 		Name: "unverified retries",
 		Warning: "In the last 2 minutes, a sample equaled a stored sample, and [their origins could not be " +
-			"compared](../decisions/0084-samples-carry-their-origin.md).",
+			"compared](../concepts/write-path.md#retries-and-collisions).",
 	},
 	{
 		Name:    "ingester",
