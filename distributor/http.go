@@ -78,7 +78,7 @@ func retryableByPrometheus(ctx context.Context, err error) error {
 }
 
 // writeBody reads the body of req into r.compressed, calls decode to fill the request in the layout
-// f, and stores the samples. It uses only the fields Format, Memory and Stored of u.
+// f, and stores the samples. It uses only the fields Format and Memory of u.
 func (d *Distributor) writeBody(
 	w http.ResponseWriter, req *http.Request, f format, u Upload, decode func(*request) error,
 ) (result WriteResult, err error) {

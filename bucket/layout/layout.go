@@ -1,5 +1,5 @@
 // Package layout lists all kinds of objects that Duramen stores in a bucket. Backups and tenant deletion use this
-// list, so a new kind needs only an entry in Kinds.
+// list, so a new kind needs an entry in Kinds. Each tenant should have a directory of objects that never change.
 package layout
 
 import (

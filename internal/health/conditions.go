@@ -7,7 +7,7 @@ import (
 
 // Condition declares a health check. docs/reference/health-checks.md is generated from the conditions.
 //
-// To add one, add a row to conditions, and pass its name to App.watch where cmd/duramen/app builds the component.
+// Add a row to conditions, and pass its name to watch or probe where cmd/duramen/app builds the component.
 // A condition that requests cause also gets a row in events, and a call of Events.Raise.
 type Condition struct {
 	// Name must not change, because alerts select it.
