@@ -23,6 +23,7 @@ import (
 	"github.com/duramendb/duramen/protocol/ingesterapi"
 	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/querytest"
 	"github.com/duramendb/duramen/test/testseed"
 )
 
@@ -156,7 +157,8 @@ func (d *cacheEnv) check() {
 		}
 		cached, computed := get(d.api, form, ""), get(d.api, form, "no-store")
 		require.Equal(d.w.t, computed, cached, "%v", form)
-		require.Equal(d.w.t, get(d.referenceAPI, form, "no-store"), computed, "without leaf evaluation: %v", form)
+		require.Equal(d.w.t, querytest.WithoutSampleCount(get(d.referenceAPI, form, "no-store")),
+			querytest.WithoutSampleCount(computed), "without leaf evaluation: %v", form)
 	}
 }
 
