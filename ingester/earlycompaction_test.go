@@ -162,6 +162,24 @@ func TestSenderThatIsBehindCausesNoEarlyCompaction(t *testing.T) {
 	require.NotEmpty(t, f.openInstance().db.Blocks(), "the sender has stopped")
 }
 
+func TestImportInLongStretchesCausesNoEarlyCompaction(t *testing.T) {
+	f := newFixture(t)
+	f.minEarlySeries = 1
+	f.clock.advance(5 * time.Hour)
+	for stretch := range 4 {
+		for series := range 10 {
+			b := new(batch)
+			for minute := range 40 {
+				at := testStart.Add(time.Duration(40*stretch+minute)*time.Minute + time.Duration(series)*time.Second)
+				b.floats(named(fmt.Sprint("series", series)), 1, ms(at))
+			}
+			require.Empty(t, f.push(b).Rejected)
+			f.housekeep(t.Context())
+		}
+	}
+	require.Empty(t, f.openInstance().db.Blocks())
+}
+
 func TestOnlyBacklogWaitsForEarlyCompaction(t *testing.T) {
 	for _, behind := range []time.Duration{0, time.Hour} {
 		f, c := newFixture(t), churn{active: 30, life: 3, markers: true}

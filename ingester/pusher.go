@@ -327,7 +327,7 @@ func (p *pusher) commit() error {
 
 	p.countMergedHistograms()
 	a.lowestSinceCompaction = min(a.lowestSinceCompaction, p.lowest)
-	a.maxTime.Store(max(a.maxTime.Load(), p.highest))
+	a.advance(p.highest)
 
 	kept := a.counters.Appended() - p.appendedBefore
 	if int(kept) != len(p.queued) {

@@ -112,13 +112,30 @@ func (a *appender) releaseMemory() {
 	a.limiter.ForgetDeleted()
 }
 
+// advance raises maxTime to the highest timestamp of a commit. The caller must hold a.mu.
+func (a *appender) advance(highest int64) {
+	before := a.maxTime.Load()
+	if highest <= before {
+		return
+	}
+	step := highest - max(before, highest-blockRange.Milliseconds())
+	if step >= a.stride.Load() || highest-a.strideAt > backlogLead.Milliseconds() {
+		a.stride.Store(step)
+		a.strideAt = highest
+	}
+	a.maxTime.Store(highest)
+}
+
 // seriesEndedBefore returns the number of ended series that a compaction of the samples before t would free. It is
 // too low if the TSDB is closing.
 func (a *appender) seriesEndedBefore(t int64) int {
-	// Beside current samples, a series that still receives old ones has not ended. Its sender is behind.
 	now, quiet := a.tenant.ing.now(), time.Duration(0)
-	if a.maxTime.Load() >= now.Add(-backlogLead).UnixMilli() {
+	if newest := a.maxTime.Load(); newest >= now.Add(-backlogLead).UnixMilli() {
+		// Beside current samples, a series that still receives old ones has not ended. Its sender is behind.
 		quiet = 2 * time.Minute
+	} else {
+		// A backlog can arrive in long stretches, one series after the other. The others then only wait for their turn.
+		t = min(t, newest-a.stride.Load()-backlogLead.Milliseconds())
 	}
 	a.betweenAppends(a.limiter.ForgetDeleted)
 	n, _ := a.limiter.EndedBefore(a.inst.closing, &a.mu, t, now, quiet)
