@@ -13,6 +13,7 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunks"
 
 	"github.com/duramendb/duramen/chunkstore/codec/packchunk"
+	"github.com/duramendb/duramen/chunkstore/codec/xorchunk"
 	"github.com/duramendb/duramen/tenant/budget/readcost"
 )
 
@@ -56,7 +57,7 @@ func (r *Run) samplesRead() int {
 // iterator merges them.
 func (r *Run) Iterator(reuse chunkenc.Iterator) chunkenc.Iterator {
 	if r.Chunk != nil {
-		return r.Chunk.Iterator(reuse)
+		return xorchunk.Iterator(r.Chunk, reuse)
 	}
 	return Series(r.sources...).Iterator(reuse)
 }

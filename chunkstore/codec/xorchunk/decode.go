@@ -1,7 +1,7 @@
-// Package xorchunk decodes whole float chunks of Prometheus, without an iterator call for each sample.
+// Package xorchunk decodes the XOR-based chunks of Prometheus several times as fast as their own iterators.
 //
-// Queries and compactions call [Decoder.Append] and [Decoder.AppendXOR2]. They return the same samples as
-// the iterators of chunkenc.XORChunk and chunkenc.XOR2Chunk.
+// Queries and compactions call [Decoder.Append] and [Decoder.AppendXOR2] for whole float chunks, and [Iterator]
+// for any chunk. They return the same samples as Prometheus.
 package xorchunk
 
 import (
@@ -14,8 +14,8 @@ import (
 	"github.com/prometheus/prometheus/promql"
 )
 
-// ErrCorrupt means that the bytes of an XOR chunk cannot be decoded.
-var ErrCorrupt = errors.New("float chunk is corrupt")
+// ErrCorrupt means that the bytes of a chunk cannot be decoded.
+var ErrCorrupt = errors.New("chunk is corrupt")
 
 // padding is the number of zero bytes that the decoder appends to an XOR chunk. It covers one
 // sample and one 64-bit read. A timestamp takes at most 4+64 bits, and a value at most 2+11+64 bits.

@@ -9,6 +9,8 @@ import (
 	"github.com/prometheus/prometheus/tsdb"
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"github.com/prometheus/prometheus/tsdb/chunks"
+
+	"github.com/duramendb/duramen/chunkstore/codec/xorchunk"
 )
 
 // headReader reads single series of a head. A read fails only if a head compaction has just removed the series or
@@ -42,12 +44,19 @@ func (r *headReader) lastSample(ref storage.SeriesRef) (timestamp int64, stale b
 		return timestamp, false
 	}
 	defer func() { _ = reader.Close() }() // An open reader would block head compactions.
-	chunk, _, err := reader.ChunkOrIterable(r.metas[len(r.metas)-1])
+	copier, ok := reader.(tsdb.ChunkReaderWithCopy)
+	if !ok {
+		return timestamp, false
+	}
+	chunk, _, _, err := copier.ChunkOrIterableWithCopy(r.metas[len(r.metas)-1])
+	if err == nil { // Prometheus' wrapper would hide the type of the chunk from the faster iterator.
+		chunk, err = chunkenc.FromData(chunk.Encoding(), chunk.Bytes())
+	}
 	if err != nil {
 		return timestamp, false
 	}
 
-	r.it = chunk.Iterator(r.it)
+	r.it = xorchunk.Iterator(chunk, r.it)
 	var v float64
 	for left := chunk.NumSamples(); left > 0; left-- {
 		switch kind := r.it.Next(); {
