@@ -10,7 +10,6 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 	"github.com/prometheus/prometheus/model/labels"
-	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/tsdb"
 	"github.com/prometheus/prometheus/tsdb/index"
 
@@ -49,10 +48,17 @@ func (rp *reporter) Cardinality(
 
 	c := &cardinalityCounter{ctx: ctx, head: head, limit: limit}
 	out.Series = inst.db.Head().NumSeries()
-	if len(matchers) > 0 {
-		out.Labels, err = c.countMatching(names, matchers)
-	} else {
+	if len(matchers) == 0 {
 		out.Labels, err = c.countAll(names)
+		return out, err
+	}
+	matches, err := inst.queriers.MatchHead(ctx, inst.db, matchers)
+	switch {
+	case err != nil:
+	case len(names) > 0:
+		out.Labels, err = c.countSeries(matches, names)
+	default:
+		out.Labels, err = c.countValues(matches)
 	}
 	return out, err
 }
@@ -145,61 +151,42 @@ func postingsLength(p index.Postings) (n uint64) {
 	return n
 }
 
-// countMatching computes label cardinality statistics for the series that satisfy the matchers. It
-// reads the labels of each such series from the TSDB head.
-func (c *cardinalityCounter) countMatching(
-	names []string, matchers []*labels.Matcher,
-) (out []ingesterapi.LabelCardinality, err error) {
-	p, err := tsdbquery.Postings(c.ctx, c.head, matchers)
-	if err != nil {
-		return out, err
+// countSeries counts the matching series per value of the named labels. It omits the labels that no series has.
+func (c *cardinalityCounter) countSeries(
+	matches tsdbquery.Matches, names []string,
+) (out []ingesterapi.LabelCardinality, _ error) {
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
+		counts, err := matches.CountValues(c.ctx, name, 0)
+		if err != nil {
+			return nil, err
+		}
+		label := ingesterapi.LabelCardinality{Name: name}
+		for value, n := range counts {
+			label.Values = append(label.Values, ingesterapi.Count{Name: value, Value: n})
+			label.Hashes = append(label.Hashes, xxhash.Sum64String(value))
+		}
+		if len(counts) > 0 {
+			out = append(out, c.summarize(label))
+		}
 	}
+	return out, nil
+}
 
-	// Values are counted by their hash. Only the values of the named labels are stored as strings.
-	type tally struct {
-		label   ingesterapi.LabelCardinality
-		indexOf map[uint64]int // value hash to index in label.Values
-	}
-	found := map[string]*tally{}
+// countValues counts the distinct values of every label of the matching series. It keeps only their hashes.
+func (c *cardinalityCounter) countValues(matches tsdbquery.Matches) (out []ingesterapi.LabelCardinality, _ error) {
+	hashes := map[string]map[uint64]struct{}{}
 	add := func(l labels.Label) {
-		named := slices.Contains(names, l.Name)
-		if len(names) > 0 && !named {
-			return
+		if hashes[l.Name] == nil {
+			hashes[strings.Clone(l.Name)] = map[uint64]struct{}{}
 		}
-		t := found[l.Name]
-		if t == nil {
-			t = &tally{label: ingesterapi.LabelCardinality{Name: strings.Clone(l.Name)}, indexOf: map[uint64]int{}}
-			found[t.label.Name] = t
-		}
-		hash := xxhash.Sum64String(l.Value)
-		index, seen := t.indexOf[hash]
-		if !seen {
-			index = len(t.label.Hashes)
-			t.indexOf[hash], t.label.Hashes = index, append(t.label.Hashes, hash)
-			if named {
-				t.label.Values = append(t.label.Values, ingesterapi.Count{Name: strings.Clone(l.Value)})
-			}
-		}
-		if named {
-			t.label.Values[index].Value++
-		}
+		hashes[l.Name][xxhash.Sum64String(l.Value)] = struct{}{}
 	}
-
-	var builder labels.ScratchBuilder
-	for p.Next() {
-		if err := c.checkCanceled(); err != nil {
-			return out, err
-		}
-		if err := c.head.Series(p.At(), &builder, nil); errors.Is(err, storage.ErrNotFound) {
-			continue // The series was removed from the head in the meantime.
-		} else if err != nil {
-			return out, err
-		}
-		builder.Labels().Range(add)
+	if err := matches.Each(c.ctx, func(lset labels.Labels) { lset.Range(add) }); err != nil {
+		return nil, err
 	}
-
-	for _, name := range slices.Sorted(maps.Keys(found)) {
-		out = append(out, c.summarize(found[name].label))
+	for _, name := range slices.Sorted(maps.Keys(hashes)) {
+		label := ingesterapi.LabelCardinality{Name: name, Hashes: slices.Collect(maps.Keys(hashes[name]))}
+		out = append(out, c.summarize(label))
 	}
-	return out, p.Err()
+	return out, nil
 }

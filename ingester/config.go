@@ -98,7 +98,7 @@ type Options struct {
 	// ClockCheck detects clock skew. While it reports skew, local blocks are not deleted, and
 	// samples far in the future are accepted.
 	ClockCheck wallclock.Check
-	// Accounts is charged for metric metadata and for watched series. It may be nil.
+	// Accounts is charged for the state of tenants other than their series. It may be nil.
 	Accounts *memaccount.Accounts
 	// Pressure reports how close the process is to its memory limit. It may be nil.
 	Pressure func() memory.Pressure

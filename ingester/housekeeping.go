@@ -55,6 +55,7 @@ func (m *maintenance) startHousekeeping(ctx context.Context, compactions *sync.W
 		}
 		m.ing.oldBlocks.recount(inst)
 		inst.trackDescriptors()
+		inst.queriers.Expire(m.ing.now())
 		_, due, _ := inst.compactor.nextStep(m.ing.now())
 		inst.release()
 

@@ -90,8 +90,9 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	}
 
 	inst := &tsdbInstance{
-		tenant: t, blocks: t.blocks, queriers: &tsdbquery.Opener{}, blocksAtOpen: recorded.Blocks, logID: walID,
-		reads: openReads{tenant: t}, storesST: t.startTimestamps.isNeeded(),
+		tenant: t, blocks: t.blocks, blocksAtOpen: recorded.Blocks, logID: walID,
+		queriers: tsdbquery.NewOpener(ing.opts.Accounts, t.id),
+		reads:    openReads{tenant: t}, storesST: t.startTimestamps.isNeeded(),
 		appender: &appender{
 			tenant: t, limitsEpoch: limits.Epoch, window: limits.OutOfOrderTimeWindow,
 			limiter: serieslimit.New(t.id, ing.limits, ing.opts.Cluster, &ing.memory),
@@ -157,6 +158,7 @@ func (inst *tsdbInstance) close() error {
 	inst.beginClose()
 	inst.tenant.ing.oldBlocks.set(inst, oldBlocks{})
 	inst.appender.close()
+	inst.queriers.Close()
 	inst.tenant.ing.metrics.openTenants.Dec()
 	inst.tenant.ing.maintenance.gc.update(0, -1)
 	if inst.report.HasCorruption() {

@@ -14,6 +14,7 @@ import (
 	"unsafe"
 	"weak"
 
+	"github.com/oklog/ulid/v2"
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/tsdb"
@@ -29,6 +30,7 @@ import (
 // of every symbol (eight bytes each), so that a label lookup takes constant time. In contrast,
 // Prometheus' index reader scans 16 symbols per lookup on average.
 type blockFiles struct {
+	id       ulid.ULID
 	index    []byte
 	symbols  []symbolSpan
 	segments [][]byte // chunk segment files
@@ -228,7 +230,7 @@ func (m *mappedBlocks) get(b *tsdb.Block) (*blockFiles, error) {
 	if m.files == nil {
 		m.files = map[weak.Pointer[tsdb.Block]]*blockFiles{}
 	}
-	m.files[key] = f
+	f.id, m.files[key] = b.Meta().ULID, f
 
 	runtime.AddCleanup(b, func(f *blockFiles) {
 		m.mu.Lock()

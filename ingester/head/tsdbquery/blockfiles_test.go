@@ -70,19 +70,18 @@ func TestCorruptionIsDetected(t *testing.T) {
 		return file[:len(file)-rnd.IntN(2)*rnd.IntN(len(file))]
 	}
 	read := func(files *blockFiles) (found []string, failures int) {
-		var scratch labels.ScratchBuilder
+		from := &source{block: block, files: files}
 		for ref := range storage.SeriesRef(len(files.index)/16 + 10) {
-			symbols, list, err := files.readSeries(nil, ref)
-			if err != nil {
+			set := &seriesSet{mint: math.MinInt64, maxt: math.MaxInt64, lastLabels: new(labels.EmptyLabels())}
+			if set.addPart(from, ref) != nil {
 				failures++
+			}
+			if len(set.parts) == 0 {
 				continue
 			}
-			set := &blockSeriesSet{
-				querier: &blockQuerier{block: block, files: files}, mint: math.MinInt64, maxt: math.MaxInt64,
-			}
-			it := (&blockSeries{set: set, chunkList: list.B}).Iterator(nil)
+			it := set.parts[0].Iterator(nil)
 			for it.Next() {
-				lset := files.buildLabels(symbols, &scratch)
+				lset := set.parts[0].Labels()
 				found = append(found, fmt.Sprintf("%s %d %x", lset, it.At().MinTime, it.At().Chunk.Bytes()))
 			}
 			if it.Err() != nil {

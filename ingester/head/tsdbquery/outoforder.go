@@ -20,19 +20,20 @@ func overlapsOutOfOrder(head *tsdb.Head, mint, maxt int64) bool {
 type wholeHeadLabels struct {
 	storage.ChunkQuerier
 
-	head *tsdb.Head
+	index *source
 }
 
-// index returns an index of the head without a time range. It needs no Close. Head.Index is not suitable,
+// wholeHead returns the index of the head without a time range. It needs no Close. Head.Index is not suitable,
 // because it starts at the oldest in-order sample, and the head may have none.
-func (q wholeHeadLabels) index() matchingIndex {
-	return matchingIndex{tsdb.NewHeadAndOOOIndexReader(q.head, math.MinInt64, math.MinInt64, math.MaxInt64, 0)}
+func (o *Opener) wholeHead(head *tsdb.Head) *source {
+	ix := tsdb.NewHeadAndOOOIndexReader(head, math.MinInt64, math.MinInt64, math.MaxInt64, 0)
+	return &source{IndexReader: ix, cache: &o.cache, head: head}
 }
 
 func (q wholeHeadLabels) LabelNames(
 	ctx context.Context, hints *storage.LabelHints, matchers ...*labels.Matcher,
 ) ([]string, annotations.Annotations, error) {
-	names, err := q.index().LabelNames(ctx, matchers...)
+	names, err := q.index.LabelNames(ctx, matchers...)
 	if hints != nil && hints.Limit > 0 {
 		names = names[:min(len(names), hints.Limit)]
 	}
@@ -42,6 +43,6 @@ func (q wholeHeadLabels) LabelNames(
 func (q wholeHeadLabels) LabelValues(
 	ctx context.Context, name string, hints *storage.LabelHints, matchers ...*labels.Matcher,
 ) ([]string, annotations.Annotations, error) {
-	values, err := q.index().SortedLabelValues(ctx, name, hints, matchers...)
+	values, err := q.index.SortedLabelValues(ctx, name, hints, matchers...)
 	return values, nil, err
 }

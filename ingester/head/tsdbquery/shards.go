@@ -5,6 +5,7 @@ import (
 
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/storage"
+	"github.com/prometheus/prometheus/tsdb/index"
 
 	"github.com/duramendb/duramen/chunkstore/block/blockreader"
 )
@@ -30,23 +31,43 @@ func newHashCache(start, end uint64) *hashCache {
 	}
 }
 
-// inShard reports whether a series belongs to the shard of the query. After an error, it sets s.err.
-func (s *blockSeriesSet) inShard(ref storage.SeriesRef) bool {
-	at := uint64(ref - s.hashes.first)
-	if at/4 >= uint64(len(s.hashes.words)) {
-		return s.fail(blockreader.ErrEnd)
+// inShard returns the series of p that belong to a shard.
+func (s *source) inShard(p index.Postings, shard, count uint64) index.Postings {
+	if s.files == nil || cachedShards%count != 0 {
+		return s.ShardedPostings(p, shard, count)
 	}
-	word, shift := &s.hashes.words[at/4], at%4*8
+	var refs []storage.SeriesRef
+	for hashes := s.files.hashes(); p.Next(); {
+		hash, err := hashes.get(s, p.At())
+		if err != nil {
+			return index.ErrPostings(err)
+		}
+		if uint64(hash)&(count-1) == shard {
+			refs = append(refs, p.At())
+		}
+	}
+	if err := p.Err(); err != nil {
+		return index.ErrPostings(err)
+	}
+	return index.NewListPostings(refs)
+}
+
+// get returns a number whose low 7 bits are those of the hash of a series.
+func (c *hashCache) get(block *source, ref storage.SeriesRef) (uint32, error) {
+	at := uint64(ref - c.first)
+	if at/4 >= uint64(len(c.words)) {
+		return 0, block.seriesError(ref, blockreader.ErrEnd)
+	}
+	word, shift := &c.words[at/4], at%4*8
 
 	hash := word.Load() >> shift
 	if hash&cachedShards == 0 {
-		files := s.querier.files
-		symbols, _, err := files.readSeries(s.symbols[:0], ref)
-		if s.symbols = symbols; err != nil {
-			return s.fail(err)
+		lset, err := block.labels(ref)
+		if err != nil {
+			return 0, err
 		}
-		hash = uint32(labels.StableHash(files.buildLabels(symbols, &s.scratch))%cachedShards) | cachedShards
+		hash = uint32(labels.StableHash(lset)%cachedShards) | cachedShards
 		word.Or(hash << shift)
 	}
-	return uint64(hash)&(s.shardCount-1) == s.shardIndex
+	return hash, nil
 }

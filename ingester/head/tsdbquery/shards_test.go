@@ -19,10 +19,12 @@ func TestShardedSelectUsesCachedHashes(t *testing.T) {
 	defer func() { require.NoError(t, index.Close()) }()
 
 	countSeries := func(shard, count uint64) (n int) {
-		q := &blockQuerier{block: block, index: index, files: files}
+		q := &tsdbQuerier{parts: []part{{source: &source{
+			IndexReader: index, block: block, files: files, cache: &selectionCache{},
+		}}}}
 		hints := &storage.SelectHints{End: math.MaxInt64, ShardIndex: shard, ShardCount: count}
 		all := []*labels.Matcher{labels.MustNewMatcher(labels.MatchNotEqual, "i", "")}
-		set := q.selectSeries(t.Context(), hints, new(labels.EmptyLabels()), all)
+		set := q.Select(t.Context(), true, hints, all...)
 		for ; set.Next(); n++ {
 			require.Equal(t, shard, labels.StableHash(set.At().Labels())%count)
 		}

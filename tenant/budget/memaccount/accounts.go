@@ -151,12 +151,8 @@ func (a *Accounts) room(tenantID string, use Use, limit int64) (inAccount, inBud
 	state, largest := b.state(), a.largestExcept(tenantID)
 	left := a.cfg.StateBytes - (a.all.state() - state - largest.state())
 	inBudget = left/8*eighths - state
-	if use == Metadata {
-		// Almost every tenant sends metadata. Half of the budget must remain for state that is not optional.
-		inBudget = min(inBudget, (a.cfg.StateBytes/2-(a.all[use]-b[use]-largest[use]))/4*3-b[use])
-	}
-	if use == Exemplars { // The buffers of all tenants keep growing, so they get a quarter of the budget together.
-		inBudget = min(inBudget, (a.cfg.StateBytes/4-(a.all[use]-b[use]-largest[use]))/4*3-b[use])
+	if divisor := use.sharedDivisor(); divisor > 0 {
+		inBudget = min(inBudget, (a.cfg.StateBytes/divisor-(a.all[use]-b[use]-largest[use]))/4*3-b[use])
 	}
 	return min(inAccount, limit/8*eighths-state), inBudget
 }

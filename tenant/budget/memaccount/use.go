@@ -33,6 +33,8 @@ const (
 	Notifications
 	// Exemplars is for the exemplar buffers of ingesters.
 	Exemplars
+	// Selections is for the lists of matching series that ingesters cache.
+	Selections
 
 	useCount
 )
@@ -59,10 +61,27 @@ var uses = [useCount]struct {
 	Alertmanager:  {"alertmanager", 6},
 	Notifications: {"notifications", 7},
 	Exemplars:     {"exemplars", 2},
+	Selections:    {"selections", 1},
 }
 
 // String returns the name of the use in metrics and APIs.
 func (u Use) String() string { return uses[u].name }
+
+// sharedDivisor returns the fraction of the budget for state, as its divisor, that all tenants together get for an
+// optional use that almost every tenant has. It returns 0 for other uses. The rest remains for state that is not
+// optional.
+func (u Use) sharedDivisor() int64 {
+	switch u {
+	case Metadata:
+		return 2
+	case Exemplars:
+		return 4
+	case Selections:
+		return 8
+	default:
+		return 0
+	}
+}
 
 // isAlerting reports whether an alert needs the use on its way from a rule to a receiver.
 func (u Use) isAlerting() bool {

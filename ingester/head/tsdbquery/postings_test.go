@@ -108,9 +108,8 @@ func (c *countingContext) Err() error {
 }
 
 func TestIndexMatchesNoValueAfterCancellation(t *testing.T) {
-	db, _ := openDB(t, "")
-	ix, err := matchingBlock{db.Head()}.Index()
-	require.NoError(t, err)
+	db, opener := openDB(t, "")
+	ix := opener.wholeHead(db.Head())
 	ctx, cancel := context.WithCancel(t.Context())
 	matched := 0
 	p := ix.PostingsForLabelMatching(ctx, "v", func(string) bool {
@@ -157,11 +156,11 @@ func TestMatchingStopsAfterCancellation(t *testing.T) {
 	}
 }
 
-// Without the mark, an expensive matcher would visit all series instead of all values.
+// Without its source, an expensive matcher would visit all series instead of all values.
 func TestHeadWithoutOutOfOrderSamplesUsesItsIndex(t *testing.T) {
 	db, opener := openDB(t, "")
 	q, err := opener.Open(db, 300, 400, nil)
 	require.NoError(t, err)
 	require.NoError(t, q.Close())
-	require.IsType(t, matchingQuerier{}, q.(*tsdbQuerier).head)
+	require.NotNil(t, q.(*tsdbQuerier).parts[0].source)
 }
