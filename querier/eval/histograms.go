@@ -90,7 +90,11 @@ func (x *quantiles) native(e *evaluation, m *array.Matrix) error {
 	if slices.ContainsFunc(m.Rows, func(r array.Row) bool { return slices.ContainsFunc(r.Values, array.IsValue) }) {
 		return unsupportedError("classic and native histograms")
 	}
+	known := bucketBounds{}
 	return e.reduceHistograms(m, histogramCost, func(h *histogram.FloatHistogram) float64 {
+		if quantile, ok := known.quantile(x.q, h); ok {
+			return quantile
+		}
 		quantile, added := promql.HistogramQuantile(x.q, h, "", x.position)
 		x.annotations.Merge(added)
 		return quantile

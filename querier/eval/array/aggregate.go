@@ -58,7 +58,8 @@ type Aggregation struct {
 	arena    *Arena
 	grouping Grouping
 	groups   []group
-	builder  *labels.Builder // created on first use
+	builder  labels.ScratchBuilder
+	sums     sumMemory
 
 	warnings annotations.Annotations // annotations about native histograms
 }
@@ -94,6 +95,9 @@ func (a *Aggregation) Add(row Row, owned bool) (err error) {
 		g := group{labels: a.labelsOf(row.Labels), first: row.First, value: row.Values}
 		if err = a.arena.HoldRow(g.labels, 0); err == nil && !owned {
 			g.value, err = a.arena.Clone(row.Values)
+		}
+		if len(a.groups) == cap(a.groups) { // Append would grow a long list in many small steps.
+			a.groups = slices.Grow(a.groups, len(a.groups))
 		}
 		if a.groups = append(a.groups, g); err != nil || row.Histograms == nil {
 			return err
@@ -153,20 +157,16 @@ func (a *Aggregation) expand(g *group) (err error) {
 
 // labelsOf returns the labels of a series' group.
 func (a *Aggregation) labelsOf(lset labels.Labels) labels.Labels {
-	if !a.grouping.without && len(a.grouping.names) == 0 {
-		return labels.EmptyLabels()
-	}
-
-	if a.builder == nil {
-		a.builder = labels.NewBuilder(labels.EmptyLabels())
-	}
-	a.builder.Reset(lset)
-	if a.grouping.without {
-		a.builder.Del(a.grouping.names...)
-		a.builder.Del(labels.MetricName)
-	} else {
-		a.builder.Keep(a.grouping.names...)
-	}
+	a.builder.Reset()
+	lset.Range(func(l labels.Label) {
+		_, keep := slices.BinarySearch(a.grouping.names, l.Name)
+		if a.grouping.without {
+			keep = !keep && l.Name != labels.MetricName
+		}
+		if keep && l.Value != "" {
+			a.builder.Add(l.Name, l.Value)
+		}
+	})
 	return a.builder.Labels()
 }
 

@@ -57,12 +57,11 @@ func (a *Aggregation) addHistograms(
 			if s.incompatible {
 				continue
 			}
-			before := s.bytes()
 			g.count[i]++
-			if err := a.addHistogram(s, g.count[i], h, lset); err != nil {
+			bytes, err := a.addHistogram(s, g.count[i], h, lset)
+			if grown += bytes; err != nil {
 				return err
 			}
-			grown += s.bytes() - before
 		default:
 			a.warnings.Add(annotations.NewHistogramIgnoredInAggregationInfo(a.op.String(), a.operand.PositionRange()))
 			return nil
@@ -76,34 +75,43 @@ func (a *Aggregation) addHistograms(
 }
 
 // addHistogram adds h to s, the running sum of one aggregation group at one query step. n is the
-// number of samples (floats and histograms) that the group has received at that step, including h.
-func (a *Aggregation) addHistogram(s *histogramSum, n float64, h *histogram.FloatHistogram, lset labels.Labels) error {
+// number of samples (floats and histograms) that the group has received at that step, including h. It
+// returns the bytes by which s has grown.
+func (a *Aggregation) addHistogram(
+	s *histogramSum, n float64, h *histogram.FloatHistogram, lset labels.Labels,
+) (grown int, _ error) {
 	if s.count++; n > 1 && s.sum == nil {
-		return nil
+		return 0, nil
 	}
 
 	s.reset = s.reset || h.CounterResetHint == histogram.CounterReset
 	s.noReset = s.noReset || h.CounterResetHint == histogram.NotCounterReset
+	allocated := a.sums.bytes
 	if s.sum == nil {
-		s.sum = h.Copy()
-		return nil
+		s.sum = a.sums.copy(h)
+		return a.sums.bytes - allocated, nil
 	}
 
-	compensation, _, reconciled, err := s.sum.KahanAdd(h, s.compensation)
-	if s.compensation = compensation; err != nil {
-		a.warnings.Add(annotations.NewMixedExponentialCustomHistogramsWarning(lset.Get(labels.MetricName),
-			a.operand.PositionRange()))
-		*s = histogramSum{incompatible: true, mixed: n > s.count}
-		return nil
-	}
-	if reconciled {
-		a.warnings.Add(annotations.NewMismatchedCustomBucketsHistogramsInfo(a.operand.PositionRange(),
-			annotations.HistogramAgg))
+	if a.sums.add(s, h) {
+		grown = a.sums.bytes - allocated
+	} else {
+		before := s.bytes()
+		compensation, _, reconciled, err := s.sum.KahanAdd(h, s.compensation)
+		if s.compensation = compensation; err != nil {
+			a.warnings.Add(annotations.NewMixedExponentialCustomHistogramsWarning(lset.Get(labels.MetricName),
+				a.operand.PositionRange()))
+			*s = histogramSum{incompatible: true, mixed: n > s.count}
+			return -before, nil
+		}
+		if grown = s.bytes() - before; reconciled {
+			a.warnings.Add(annotations.NewMismatchedCustomBucketsHistogramsInfo(a.operand.PositionRange(),
+				annotations.HistogramAgg))
+		}
 	}
 	if a.op == parser.AVG && s.sum.HasOverflow() {
-		return FallbackError{Reason: "overflow"} // Prometheus' engine switches to an incremental mean
+		return 0, FallbackError{Reason: "overflow"} // Prometheus' engine switches to an incremental mean
 	}
-	return nil
+	return grown, nil
 }
 
 // finishHistograms returns the aggregated histograms of a group by step, or nil if it has none. It

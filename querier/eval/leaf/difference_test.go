@@ -96,7 +96,7 @@ func TestHistogramDifferencesMatchPrometheus(t *testing.T) {
 
 		require.Greater(t, fast, len(got)/4, "too few operands took the fast path")
 		for i := range want {
-			require.Equal(t, want[i].Copy(), got[i].Copy()) // Copy turns empty slices into nil.
+			require.Equal(t, want[i].Copy(), got[i].Compact(0).Copy()) // Copy turns empty slices into nil.
 		}
 		d.reset()
 	}

@@ -81,7 +81,11 @@ func (w *mixedWindow) drop(after int64) {
 	for n = 0; n < len(w.histograms) && w.histograms[n].T <= after; n++ {
 		w.unused = append(w.unused, w.histograms[n].H)
 	}
-	w.histograms = w.histograms[n:] // Copying would move a whole window of pointers at every step.
+	if rest := w.histograms[n:]; len(rest) > foldAbove {
+		w.histograms = rest // Copying would move a long window at every step.
+	} else {
+		w.histograms = w.histograms[:copy(w.histograms, rest)]
+	}
 }
 
 // move advances the window to the time range (after, to]. Neither bound may decrease between calls.
@@ -295,7 +299,7 @@ func (e *evaluator) applyHistogramKernel(to int64, d *differences) *histogram.Fl
 	}
 	h := kernel.ofHistograms(&e.mixed, to, d)
 	if h != nil && e.keepsRows {
-		h = h.Copy()
+		h = h.Compact(0).Copy()
 		d.reset()
 	}
 	return h
