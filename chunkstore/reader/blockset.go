@@ -284,17 +284,21 @@ func (sel *selection) newChunk(enc chunkenc.Encoding, data []byte) (c chunkenc.C
 // reads equal series from all blocks consecutively, so a small cache of recent label sets is
 // enough. It is not safe for concurrent use.
 type recentLabels struct {
-	entries [256]labels.Labels
+	entries [128]struct {
+		hash   uint64
+		labels labels.Labels
+	}
 	scratch labels.ScratchBuilder
 }
 
 // get returns the labels of series i of a page.
 func (r *recentLabels) get(page *seriesindex.Page, i int) labels.Labels {
-	entry := &r.entries[page.Hash(i)%uint64(len(r.entries))]
-	if !page.HasLabels(i, *entry) {
-		*entry = page.Labels(i, &r.scratch)
+	hash := page.Hash(i)
+	entry := &r.entries[hash%uint64(len(r.entries))]
+	if entry.hash != hash || !page.HasLabels(i, entry.labels) {
+		entry.hash, entry.labels = hash, page.Labels(i, &r.scratch)
 	}
-	return *entry
+	return entry.labels
 }
 
 // allLabels interns label sets, so that a series that occurs in several blocks needs only one copy

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 	"time"
 
@@ -320,6 +321,11 @@ func (l *BucketSource) pagesOf(tenant string, b *manifest.Block) blockPages {
 
 func (p blockPages) key(number int) pageKey {
 	return pageKey{p.dir.object.Key, p.dir.version, p.dir.Page(number).Offset}
+}
+
+// areCached reports whether all the given pages are in memory.
+func (p blockPages) areCached(numbers []int) bool {
+	return !slices.ContainsFunc(numbers, func(number int) bool { return !p.l.pages.Contains(p.key(number)) })
 }
 
 // updateDirectorySize makes the memory cache measure the block's cached seriesindex.Directory (the

@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/prometheus/storage"
 
 	"github.com/duramendb/duramen/chunkstore/seriesindex"
+	"github.com/duramendb/duramen/internal/parallel"
 	"github.com/duramendb/duramen/tenant/inputcost/matchfilter"
 )
 
@@ -136,6 +137,9 @@ type labelQuery struct {
 
 	s     *session
 	found map[string]struct{}
+	// pageBudget is the number of cached pages that the query may still search, or nil if it may read any pages. If the
+	// block needs others, it becomes negative, and found is incomplete.
+	pageBudget *int
 }
 
 // union gathers label names or values by calling the collect function for each block. It returns
@@ -158,8 +162,8 @@ func (s *session) union(
 
 	var mu sync.Mutex
 	all := map[string]struct{}{}
-	err := s.eachBlock(ctx, false, func(ctx context.Context, i int) error {
-		q := &labelQuery{s: s, found: map[string]struct{}{}}
+	search := func(ctx context.Context, i int, pageBudget *int) error {
+		q := &labelQuery{s: s, found: map[string]struct{}{}, pageBudget: pageBudget}
 		err := retryWithNewIndex(func() (err error) {
 			if q.blockQuery, err = s.open(ctx, i, matchers); err != nil || q.pages.dir == nil {
 				return err
@@ -171,12 +175,25 @@ func (s *session) union(
 		if err != nil {
 			return err
 		}
-
 		mu.Lock()
 		defer mu.Unlock()
 		maps.Copy(all, q.found)
 		return nil
-	})
+	}
+
+	// Search in this goroutine until a block needs a read or much work, and search the remaining blocks concurrently.
+	var err error
+	next := 0
+	for pages, cached := maxSequentialPages, s.hasFewCachedDirectories(); cached && next < len(s.blocks); next++ {
+		if err = search(ctx, next, &pages); err != nil || pages < 0 {
+			break
+		}
+	}
+	if err == nil {
+		err = parallel.Each(ctx, len(s.blocks)-next, s.l.cfg.ParallelBlocks, func(ctx context.Context, i int) error {
+			return search(ctx, next+i, nil)
+		})
+	}
 	if err != nil {
 		return nil, s.l.timeoutError(err)
 	}
@@ -236,6 +253,13 @@ func (q *labelQuery) eachPage(ctx context.Context, fn func(page *seriesindex.Pag
 	q.pages.updateDirectorySize()
 	if err != nil {
 		return err
+	}
+
+	if q.pageBudget != nil {
+		if *q.pageBudget -= len(rest); *q.pageBudget < 0 || !q.pages.areCached(rest) {
+			*q.pageBudget = -1
+			return nil
+		}
 	}
 
 	batchBytes := q.s.share(labelPageBytes)

@@ -298,9 +298,9 @@ func (s *session) Close() error {
 	return nil
 }
 
-// maxSequentialSteps is the number of cached directories or pages that a query searches in its own
+// A query searches up to maxSequentialBlocks cached directories and maxSequentialPages cached pages in its own
 // goroutine. For so little work, one goroutine per block would cost more CPU time than the search.
-const maxSequentialSteps = 16
+const maxSequentialBlocks, maxSequentialPages = 16, 256
 
 // eachBlock calls fn for each block of the query, passing the block's position in the list. The calls
 // are concurrent unless sequential is true. If a call fails, eachBlock cancels the other calls and
@@ -315,7 +315,7 @@ func (s *session) eachBlock(ctx context.Context, sequential bool, fn func(ctx co
 
 // hasFewCachedDirectories reports whether the session has few blocks, whose directories are all cached.
 func (s *session) hasFewCachedDirectories() bool {
-	return len(s.blocks) <= maxSequentialSteps && !slices.ContainsFunc(s.blocks, func(b manifest.Block) bool {
+	return len(s.blocks) <= maxSequentialBlocks && !slices.ContainsFunc(s.blocks, func(b manifest.Block) bool {
 		return !s.l.directories.Contains(blockKey{s.tenant, b.ULID})
 	})
 }
@@ -324,10 +324,8 @@ func (s *session) hasFewCachedDirectories() bool {
 func (sel *selection) hasFewCachedPages() bool {
 	pages := 0
 	for _, b := range sel.blocks {
-		for _, number := range b.candidates {
-			if pages++; pages > maxSequentialSteps || !sel.s.l.pages.Contains(b.pages.key(number)) {
-				return false
-			}
+		if pages += len(b.candidates); pages > maxSequentialPages || !b.pages.areCached(b.candidates) {
+			return false
 		}
 	}
 	return true
@@ -340,7 +338,7 @@ const maxSequentialChunks = 256
 // hasFewLocalChunks reports whether the selection reads few chunks of few blocks from a filesystem
 // bucket. Starting a goroutine per block would then cost more CPU time than the reads.
 func (sel *selection) hasFewLocalChunks() bool {
-	if !sel.s.l.cfg.LocalBucket || len(sel.blocks) > maxSequentialSteps {
+	if !sel.s.l.cfg.LocalBucket || len(sel.blocks) > maxSequentialBlocks {
 		return false
 	}
 	chunks := int64(0)

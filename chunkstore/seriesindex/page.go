@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"math"
+	"slices"
 	"unsafe"
 
 	"github.com/prometheus/prometheus/model/labels"
@@ -298,51 +299,85 @@ func (p *Page) LabelNames(indexes []int, fn func(string)) {
 }
 
 // Select finds the series in p (one batch of a block's series) that satisfy all matchers. It
-// appends their positions in p to dst, in label order. Each matcher is evaluated only once per
+// appends their positions in p to dst, in label order. Each matcher is evaluated at most once per
 // distinct label value. The only possible error is that of ctx.
 func (p *Page) Select(ctx context.Context, dst []int, matchers []*labels.Matcher) ([]int, error) {
-	type filter struct {
-		column *pageColumn
-		pass   []bool // Indexed by value reference.
-	}
-	var filters []filter
 	done := ctx.Done()
-	for _, m := range matchers {
-		if isClosed(done) {
-			return nil, ctx.Err()
-		}
-		c := p.column(m.Name)
-		if c == nil || c.refs == nil { // All series have the same value.
-			if !m.Matches(p.Value(0, m.Name)) {
-				return dst, nil
+	start, all := len(dst), true                   // While all is true, dst lacks the series, although they all match.
+	for _, exact := range [...]bool{true, false} { // Equality matchers are cheap, and leave few series.
+		for _, m := range matchers {
+			if (m.Type == labels.MatchEqual) != exact {
+				continue
 			}
-			continue
-		}
-		pass := make([]bool, len(c.values)+1)
-		pass[0] = m.Matches("")
-		all := pass[0]
-		for i, v := range c.values {
 			if isClosed(done) {
 				return nil, ctx.Err()
 			}
-			pass[i+1] = m.Matches(v)
-			all = all && pass[i+1]
-		}
-		if !all {
-			filters = append(filters, filter{c, pass})
-		}
-	}
+			c := p.column(m.Name)
+			if c == nil || c.refs == nil { // All series have the same value.
+				if !m.Matches(p.Value(0, m.Name)) {
+					return dst[:start], nil
+				}
+				continue
+			}
 
-series:
-	for i := range p.hashes {
-		for _, f := range filters {
-			if !f.pass[f.column.ref(i)] {
-				continue series
+			if all {
+				dst, all = p.appendAll(dst), false
+			}
+			kept, err := c.filter(ctx, dst[start:], m)
+			if dst = dst[:start+kept]; err != nil || kept == 0 {
+				return dst, err
 			}
 		}
-		dst = append(dst, i)
+	}
+	if all {
+		dst = p.appendAll(dst)
 	}
 	return dst, nil
+}
+
+func (p *Page) appendAll(dst []int) []int {
+	from := len(dst)
+	dst = slices.Grow(dst, len(p.hashes))[:from+len(p.hashes)]
+	for i := range dst[from:] {
+		dst[from+i] = i
+	}
+	return dst
+}
+
+// filter moves the series that satisfy m to the front of the list, and returns their number.
+func (c *pageColumn) filter(ctx context.Context, series []int, m *labels.Matcher) (kept int, _ error) {
+	if m.Type == labels.MatchEqual && m.Value != "" {
+		at, found := slices.BinarySearch(c.values, m.Value)
+		for i := 0; found && i < len(series); i++ {
+			if int(c.refs[series[i]]) == at+1 {
+				series[kept], kept = series[i], kept+1
+			}
+		}
+		return kept, nil
+	}
+
+	const matches, differs = 1, 2
+	var buf [256]uint8 // Keeps the results for most pages on the stack.
+	results, done := append(buf[:0], make([]uint8, len(c.values)+1)...), ctx.Done()
+	for _, i := range series {
+		ref := c.refs[i]
+		if results[ref] == 0 {
+			if isClosed(done) {
+				return 0, ctx.Err()
+			}
+			value := ""
+			if ref > 0 {
+				value = c.values[ref-1]
+			}
+			if results[ref] = differs; m.Matches(value) {
+				results[ref] = matches
+			}
+		}
+		if results[ref] == matches {
+			series[kept], kept = i, kept+1
+		}
+	}
+	return kept, nil
 }
 
 func (p *Page) column(name string) *pageColumn {
