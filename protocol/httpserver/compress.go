@@ -2,6 +2,7 @@ package httpserver
 
 import (
 	"bufio"
+	"maps"
 	"net/http"
 	"runtime"
 	"slices"
@@ -39,8 +40,11 @@ func (c *Compressor) Handler(next http.Handler) http.Handler {
 		w.Header().Add("Vary", "Accept-Encoding")
 		writer := &compressingWriter{ResponseWriter: w, compressor: c, status: http.StatusOK}
 		writer.acceptsGzip = acceptsGzip(strings.Join(r.Header.Values("Accept-Encoding"), ","))
-		r = r.Clone(r.Context())
-		r.Header.Del("Accept-Encoding")
+		if r.Header["Accept-Encoding"] != nil {
+			r = r.WithContext(r.Context())
+			r.Header = maps.Clone(r.Header)
+			r.Header.Del("Accept-Encoding")
+		}
 
 		defer func() {
 			if writer.stream != nil {

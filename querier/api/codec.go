@@ -6,9 +6,11 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/promql"
 	v1 "github.com/prometheus/prometheus/web/api/v1"
 
+	"github.com/duramendb/duramen/querier/engine"
 	"github.com/duramendb/duramen/querier/resultcache"
 )
 
@@ -59,55 +61,120 @@ func (q *bufferedQuery) Close() {
 	q.Query.Close()
 }
 
-// codec encodes API responses exactly as Prometheus' JSON codec does, but is faster for the float
-// points of range queries. It copies the points that the result cache has already encoded, and
-// formats other points with resultcache.AppendPoints.
+// codec encodes API responses exactly as Prometheus' JSON codec does, but is faster for labels and float
+// points. It copies the points that the result cache has already encoded, and formats other points with
+// resultcache.AppendPoints.
 type codec struct{ v1.JSONCodec }
 
 // Encode implements v1.Codec. The response to a bufferedQuery is valid until that query is closed.
-func (c codec) Encode(r *v1.Response) ([]byte, error) {
-	data, ok := r.Data.(*v1.QueryData)
-	if !ok {
-		return c.JSONCodec.Encode(r)
-	}
-	matrix, ok := data.Result.(bufferedMatrix)
-	if !ok {
-		return c.JSONCodec.Encode(r)
-	}
+func (c codec) Encode(r *v1.Response) (out []byte, err error) {
+	envelope := *r
+	switch data := r.Data.(type) {
+	case []labels.Labels:
+		size := 0
+		for _, lset := range data {
+			size += labelTextBytes(lset)
+		}
+		envelope.Data = []labels.Labels{}
+		return c.encodeList(make([]byte, 0, size), &envelope, len(data), func(out []byte, i int) ([]byte, error) {
+			return c.appendLabels(out, data[i])
+		})
 
-	// Encode the response with an empty result, and splice the series into it.
-	emptyData, envelope := *data, *r
-	emptyData.Result, envelope.Data = promql.Matrix{}, &emptyData
-	text, err := c.JSONCodec.Encode(&envelope)
+	case *v1.QueryData:
+		empty := *data
+		empty.Result, envelope.Data = promql.Matrix{}, &empty
+		switch result := data.Result.(type) {
+		case promql.Vector:
+			size := 0
+			for i := range result {
+				size += labelTextBytes(result[i].Metric) + 2*resultcache.PointBytes
+			}
+			return c.encodeList(make([]byte, 0, size), &envelope, len(result), func(out []byte, i int) ([]byte, error) {
+				return c.appendSample(out, &result[i])
+			})
+		case bufferedMatrix:
+			out = slices.Grow((*result.buffer)[:0], resultcache.PointBytes*result.TotalSamples())
+			out, err = c.encodeList(out, &envelope, len(result.Matrix), func(out []byte, i int) ([]byte, error) {
+				return c.appendSeries(out, &result.EncodedMatrix, i)
+			})
+			*result.buffer = out
+			return out, err
+		}
+	}
+	return c.JSONCodec.Encode(r)
+}
+
+// labelTextBytes returns the usual size of lset in JSON.
+func labelTextBytes(lset labels.Labels) int {
+	return int(lset.ByteSize()) * 3 / 2 //nolint:gosec // The labels are in memory.
+}
+
+// encodeList appends a response to out, and splices n elements into its first list, which must be empty.
+func (c codec) encodeList(
+	out []byte, envelope *v1.Response, n int, appendElement func(out []byte, i int) ([]byte, error),
+) ([]byte, error) {
+	text, err := c.JSONCodec.Encode(envelope)
 	if err != nil {
 		return nil, err
 	}
-	before, after, _ := bytes.Cut(text, []byte(`]`)) // The empty result is the first list in the response.
-	out := append(slices.Grow((*matrix.buffer)[:0], resultcache.PointBytes*matrix.TotalSamples()), before...)
-
-	for i, s := range matrix.Matrix {
-		// Prometheus' codec encodes the labels, and all points of a series that has histograms.
-		series, onlyFloats := s, len(s.Histograms) == 0 && len(s.Floats) > 0
-		if onlyFloats {
-			series.Floats = nil
+	end := bytes.IndexByte(text, ']')
+	out = append(out, text[:end]...)
+	for i := range n {
+		if i > 0 {
+			out = append(out, ',')
 		}
-		text, err := c.JSONCodec.Encode(&v1.Response{Data: series})
-		if err != nil {
+		if out, err = appendElement(out, i); err != nil {
 			return nil, err
 		}
-		const head, tail = `{"status":"","data":`, `}}`
-		out = append(out, text[len(head):len(text)-len(tail)]...)
-
-		if onlyFloats {
-			if out = append(out, `,"values":[`...); matrix.Texts != nil {
-				out = append(out, matrix.Texts[i]...)
-			} else {
-				out = resultcache.AppendPoints(out, s.Floats)
-			}
-			out[len(out)-1] = ']' // This replaces the comma after the last point.
-		}
-		out = append(out, `},`...)
 	}
-	*matrix.buffer = append(append(out[:len(out)-1], ']'), after...) // The matrix is not empty.
-	return *matrix.buffer, nil
+	return append(out, text[end:]...), nil
+}
+
+// appendValue appends v as Prometheus' codec encodes it.
+func (c codec) appendValue(out []byte, v any) ([]byte, error) {
+	text, err := c.JSONCodec.Encode(&v1.Response{Data: v})
+	if err != nil {
+		return nil, err
+	}
+	return append(out, text[len(`{"status":"","data":`):len(text)-len(`}`)]...), nil
+}
+
+func (c codec) appendLabels(out []byte, lset labels.Labels) ([]byte, error) {
+	start, plain := len(out), true
+	separator := `{"`
+	lset.Range(func(l labels.Label) {
+		plain = plain && engine.IsPlainText(l.Name) && engine.IsPlainText(l.Value)
+		out = append(append(append(append(out, separator...), l.Name...), `":"`...), l.Value...)
+		separator = `","`
+	})
+	if !plain || lset.IsEmpty() {
+		return c.appendValue(out[:start], lset)
+	}
+	return append(out, `"}`...), nil
+}
+
+func (c codec) appendSample(out []byte, s *promql.Sample) (_ []byte, err error) {
+	if s.H != nil {
+		return c.appendValue(out, *s)
+	}
+	if out, err = c.appendLabels(append(out, `{"metric":`...), s.Metric); err != nil {
+		return nil, err
+	}
+	return append(resultcache.AppendPoint(append(out, `,"value":`...), promql.FPoint{T: s.T, F: s.F}), '}'), nil
+}
+
+func (c codec) appendSeries(out []byte, m *resultcache.EncodedMatrix, i int) (_ []byte, err error) {
+	s := m.Matrix[i]
+	if len(s.Histograms) > 0 || len(s.Floats) == 0 {
+		return c.appendValue(out, s)
+	}
+	if out, err = c.appendLabels(append(out, `{"metric":`...), s.Metric); err != nil {
+		return nil, err
+	}
+	if out = append(out, `,"values":[`...); m.Texts != nil {
+		out = append(out, m.Texts[i]...)
+	} else {
+		out = resultcache.AppendPoints(out, s.Floats)
+	}
+	return append(out[:len(out)-1], `]}`...), nil // This replaces the comma after the last point.
 }

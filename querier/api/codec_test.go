@@ -46,8 +46,12 @@ func TestCodecMatchesPrometheus(t *testing.T) {
 		matrix := make(promql.Matrix, rnd.IntN(6))
 		for i := range matrix {
 			matrix[i].Metric = labels.FromStrings("a", `[]"\<&>`+"\n\u2028\x00\xff", "i", fmt.Sprint(i))
-			if rnd.IntN(4) == 0 {
+			switch rnd.IntN(4) {
+			case 0:
 				matrix[i].Metric = labels.EmptyLabels()
+			case 1, 2: // One byte of any value, at any position.
+				value := "abcdefghi"[rnd.IntN(9):] + string([]byte{byte(rnd.IntN(256))}) + "jklm"[rnd.IntN(5):]
+				matrix[i].Metric = labels.FromStrings("a", value, "b", "plain")
 			}
 			// The series have gaps and repeated values.
 			p := promql.FPoint{T: start + step*rnd.Int64N(50)}
@@ -82,6 +86,22 @@ func TestCodecMatchesPrometheus(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, string(want), string(got), "TEST_SEED=%d", seed)
 			query.Close()
+		}
+
+		vector, list := promql.Vector{}, []labels.Labels{}
+		for _, s := range matrix {
+			sample := promql.Sample{Metric: s.Metric, T: start + step, F: value()}
+			if s.Histograms != nil {
+				sample.H = s.Histograms[0].H
+			}
+			vector, list = append(vector, sample), append(list, s.Metric)
+		}
+		for _, response.Data = range []any{&v1.QueryData{ResultType: parser.ValueTypeVector, Result: vector}, list} {
+			want, err := v1.JSONCodec{}.Encode(response)
+			require.NoError(t, err)
+			got, err := codec{}.Encode(response)
+			require.NoError(t, err)
+			require.Equal(t, string(want), string(got), "TEST_SEED=%d", seed)
 		}
 	}
 	if testing.Short() {

@@ -21,6 +21,7 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/slab"
 	"github.com/duramendb/duramen/querier/engine"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/tenant/budget/readcost"
@@ -211,32 +212,50 @@ func toMetricFamilies(samples []promql.Sample, native bool) []*dto.MetricFamily 
 		return cmp.Or(cmp.Compare(a.name, b.name), cmp.Compare(a.typ, b.typ))
 	})
 	var out []*dto.MetricFamily
+	var metrics metricBuilder
 	for i, e := range entries {
 		if i == 0 || entries[i-1].name != e.name || entries[i-1].typ != e.typ {
 			out = append(out, &dto.MetricFamily{Name: new(e.name), Type: e.typ.Enum()})
 		}
 		last := out[len(out)-1]
-		last.Metric = append(last.Metric, toMetric(e.sample))
+		last.Metric = append(last.Metric, metrics.build(e.sample))
 	}
 	return out
 }
 
-// toMetric converts a sample for the exposition format. It adds an empty instance label if the
+// metricBuilder allocates the parts of many dto.Metric values in batches.
+type metricBuilder struct {
+	metrics slab.Of[dto.Metric]
+	untyped slab.Of[dto.Untyped]
+	pairs   slab.Of[dto.LabelPair]
+	lists   slab.Of[*dto.LabelPair]
+	texts   slab.Of[string]
+	list    []*dto.LabelPair
+}
+
+// build converts a sample for the exposition format. The result refers to s. It has an empty instance label if the
 // series has none, so that the scraping Prometheus does not set the label to this server's address.
-func toMetric(s *promql.Sample) *dto.Metric {
-	m := &dto.Metric{TimestampMs: new(s.T)}
+func (b *metricBuilder) build(s *promql.Sample) *dto.Metric {
+	b.list = b.list[:0]
+	add := func(name, value string) {
+		pair := b.pairs.Zero()
+		pair.Name, pair.Value, b.list = b.texts.New(name), b.texts.New(value), append(b.list, pair)
+	}
 	s.Metric.Range(func(l labels.Label) {
 		if l.Name != labels.MetricName && l.Value != "" {
-			m.Label = append(m.Label, &dto.LabelPair{Name: new(l.Name), Value: new(l.Value)})
+			add(l.Name, l.Value)
 		}
 	})
 	if !s.Metric.Has(model.InstanceLabel) {
-		m.Label = append(m.Label, &dto.LabelPair{Name: new(model.InstanceLabel), Value: new("")})
+		add(model.InstanceLabel, "")
 	}
+	m := b.metrics.Zero()
+	m.Label, m.TimestampMs = b.lists.Clone(b.list), &s.T
 
 	switch {
 	case s.H == nil:
-		m.Untyped = &dto.Untyped{Value: new(s.F)}
+		m.Untyped = b.untyped.Zero()
+		m.Untyped.Value = &s.F
 	case s.H.UsesCustomBuckets():
 		m.Histogram = classicHistogram(s.H)
 	default: // Use float counts even if the stored histogram had integer counts.

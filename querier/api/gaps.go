@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"strconv"
 
 	v1 "github.com/prometheus/prometheus/web/api/v1"
 
@@ -36,6 +37,8 @@ type gapWriter struct {
 func (w gapWriter) Write(body []byte) (int, error) {
 	complete, err := addGaps(body, w.query.Gaps())
 	if err == nil {
+		// The compressor delays the header. A known length saves the chunked encoding and its last system call.
+		w.Header().Set("Content-Length", strconv.Itoa(len(complete)))
 		_, err = w.ResponseWriter.Write(complete)
 	}
 	if err != nil {

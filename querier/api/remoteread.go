@@ -1,6 +1,7 @@
 package api
 
 import (
+	"bufio"
 	"context"
 	"errors"
 	"fmt"
@@ -8,7 +9,6 @@ import (
 	"math"
 	"net/http"
 	"os"
-	"slices"
 	"strconv"
 	"sync"
 
@@ -22,7 +22,6 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/protocol/incomplete"
 	"github.com/duramendb/duramen/querier/engine"
-	"github.com/duramendb/duramen/querier/storage/tiered"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/tenant/budget/memaccount"
 	"github.com/duramendb/duramen/tenant/budget/readcost"
@@ -34,6 +33,8 @@ const (
 	maxReadRequestBytes = 1 << 20
 	// readRequestCost is the memory that decoding can take for each byte of a malicious request.
 	readRequestCost = 50
+	// streamBufferBytes saves a system call for each frame of a streamed response.
+	streamBufferBytes = 32 << 10
 )
 
 // remoteRead handles the Prometheus remote read protocol.
@@ -191,86 +192,11 @@ func parseSelection(query *prompb.Query) (readSelection, error) {
 	return s, nil
 }
 
-// sendSamples builds one message with the samples of all queries in memory, and sends it. The
-// sample limit applies to all queries together.
-func (a *API) sendSamples(ctx context.Context, state *engine.Query, out *readResponse, queries []*prompb.Query) error {
-	remaining := a.opts.RemoteReadSampleLimit
-	var body []byte
-	memory := state.NewSampleBudget() // shared by all queries
-	for _, query := range queries {
-		message, n, err := a.readSamples(ctx, state, query, remaining, memory)
-		if err != nil {
-			return err
-		}
-		remaining -= n
-		body = append(body, message...)
-	}
-
-	if snappy.MaxEncodedLen(len(body)) < 0 {
-		return errkind.New(errkind.Invalid,
-			"the response has %d bytes, which exceeds the maximum size for snappy; request less data or use "+
-				"streamed chunks", len(body))
-	}
-	return out.sendWhole("application/x-protobuf", "snappy", snappy.Encode(nil, body))
-}
-
-// readSamples runs one query of a remote read request. It returns an encoded ReadResponse and the
-// number of samples in it, or an error if that number exceeds limit. The encoded responses of
-// several queries can be concatenated into one.
-func (a *API) readSamples(
-	ctx context.Context, state *engine.Query, query *prompb.Query, limit int, memory *engine.SampleBudget,
-) ([]byte, int, error) {
-	s, err := parseSelection(query)
-	if err != nil {
-		return nil, 0, err
-	}
-	state.RecordSelector(ctx, s.matchers)
-
-	set, hasDeletions := storage.EmptySeriesSet(), func() bool { return false }
-	if s.mint <= s.maxt {
-		querier := state.NewQuerier(s.mint, s.maxt)
-		defer a.closeQuerier(ctx, querier)
-		set = memory.Watch(ctx, querier.Select(ctx, false, s.hints, s.matchers...))
-		hasDeletions = querier.HasDeletions // With several tenants, the result is known only after the read.
-	}
-
-	result, warnings, err := remote.ToQueryResult(set, max(limit, 1)) // ToQueryResult treats 0 as no limit.
-	a.logWarnings(ctx, "read", warnings)
-	var limitErr remote.HTTPError // ToQueryResult returns this type only for the sample limit.
-	switch {
-	case errors.As(err, &limitErr):
-		return nil, 0, a.errReadLimit()
-	case err != nil:
-		return nil, 0, err
-	}
-
-	if hasDeletions() && !tiered.ListsSeries(s.hints) {
-		result.Timeseries = slices.DeleteFunc(result.Timeseries, func(ts *prompb.TimeSeries) bool {
-			return len(ts.Samples)+len(ts.Histograms) == 0 // All samples of the series may be deleted.
-		})
-	}
-
-	n := 0
-	for _, series := range result.Timeseries {
-		n += len(series.Samples) + len(series.Histograms)
-	}
-	if n > limit {
-		return nil, 0, a.errReadLimit()
-	}
-	// Encode before the querier is closed, because labels may point into the querier's memory.
-	message, err := (&prompb.ReadResponse{Results: []*prompb.QueryResult{result}}).Marshal()
-	return message, n, err
-}
-
-func (a *API) errReadLimit() error {
-	return errkind.New(errkind.Invalid, "exceeded sample limit (%d), which is fixed; request less data or use "+
-		"streamed chunks", a.opts.RemoteReadSampleLimit)
-}
-
 // streamChunks streams the series of all queries as frames while it reads them. The series of each
 // query are sorted by labels.
 func (a *API) streamChunks(ctx context.Context, state *engine.Query, out *readResponse, queries []*prompb.Query) error {
 	out.w.Header().Set("Content-Type", "application/x-streamed-protobuf; proto=prometheus.ChunkedReadResponse")
+	out.buffer = bufio.NewWriterSize(out.w, streamBufferBytes)
 	frames, pool := &chargedFrames{frames: remote.NewChunkedWriter(out, out), charge: &out.frames}, &sync.Pool{}
 	for i, query := range queries {
 		// Each query restarts alone, because the frames of the earlier queries must not be sent again.
@@ -311,6 +237,7 @@ func (a *API) streamQuery(
 // truncated response, because the streamed format does not announce the number of frames.
 type readResponse struct {
 	w        http.ResponseWriter
+	buffer   *bufio.Writer     // in front of w; nil unless the response is streamed
 	sent     int64             // bytes of the body written so far
 	complete bool              // true if the body is complete, or the status code reports an error
 	frames   memaccount.Charge // the largest frame so far, whose buffer is reused
@@ -318,7 +245,11 @@ type readResponse struct {
 
 // Write implements io.Writer.
 func (r *readResponse) Write(p []byte) (int, error) {
-	n, err := r.w.Write(p)
+	var w io.Writer = r.w
+	if r.buffer != nil {
+		w = r.buffer
+	}
+	n, err := w.Write(p)
 	r.sent += int64(n)
 	return n, wrapWriteError(err)
 }
@@ -337,8 +268,11 @@ func (r *readResponse) sendWhole(contentType, encoding string, body []byte) erro
 // Flush implements http.Flusher for the frame writer of Prometheus, which cannot handle an error.
 func (r *readResponse) Flush() { _ = r.flush() }
 
-// flush sends any buffered data. It also sends the headers of an empty response.
+// flush sends the buffered frames. It also sends the headers of an empty response.
 func (r *readResponse) flush() error {
+	if err := r.buffer.Flush(); err != nil {
+		return wrapWriteError(err)
+	}
 	err := http.NewResponseController(r.w).Flush()
 	if errors.Is(err, http.ErrNotSupported) {
 		return nil // The server sends the data when the handler returns.
@@ -355,8 +289,8 @@ const truncatedFrame = "\x02\x00\x00\x00\x00\x00"
 // that the client detects the failure. Aborting the connection is not enough, because an HTTP/1.0
 // client or proxy treats that as the normal end of the body.
 func (r *readResponse) markTruncated() {
-	if !r.complete && r.sent > 0 && r.w.Header().Get("Content-Length") == "" {
-		_, _ = r.w.Write([]byte(truncatedFrame)) // The client may have disconnected.
+	if !r.complete && r.sent > 0 && r.buffer != nil {
+		_, _ = r.buffer.Write([]byte(truncatedFrame)) // The client may have disconnected.
 		_ = r.flush()
 	}
 }

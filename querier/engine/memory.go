@@ -32,9 +32,8 @@ const (
 	// bucketBytes is the cost of a native histogram bucket in a response: about 60 bytes of JSON,
 	// copied once. The Prometheus engine counts a bucket as only half a sample.
 	bucketBytes = 120
-	// readSampleBytes is the cost of a float sample in a non-streamed remote read: 16 bytes,
-	// doubled for slice growth, plus about 20 bytes each in the message, the body and the
-	// compressed body.
+	// readSampleBytes is the cost of a float sample in a non-streamed remote read: about 20 bytes in the
+	// message, doubled for its growth, and as much in the body and in the compressed body.
 	readSampleBytes = 100
 	// readHistogramBytes is the fixed cost of a native histogram in a non-streamed remote read.
 	// readBucketBytes is the cost of each of its spans and buckets.

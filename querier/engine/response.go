@@ -3,6 +3,7 @@ package engine
 import (
 	"context"
 	"math"
+	"strings"
 	"unicode/utf8"
 
 	"github.com/prometheus/prometheus/model/histogram"
@@ -18,9 +19,34 @@ const (
 	escapeBytes = 6
 )
 
+// needsCare marks the bytes that an encoder of JSON may escape.
+var needsCare = func() (marks [256]uint8) {
+	for b := range marks {
+		if b < ' ' || b >= utf8.RuneSelf || strings.ContainsRune(`"\<>&`, rune(b)) {
+			marks[b] = 1
+		}
+	}
+	return marks
+}()
+
+// IsPlainText reports whether s is ASCII text that every encoder of JSON leaves unchanged.
+func IsPlainText(s string) bool {
+	var marks uint8
+	for ; len(s) >= 4; s = s[4:] {
+		marks |= needsCare[s[0]] | needsCare[s[1]] | needsCare[s[2]] | needsCare[s[3]]
+	}
+	for i := range len(s) {
+		marks |= needsCare[s[i]]
+	}
+	return marks == 0
+}
+
 // TextBytes returns an upper bound on the memory that encoding s in a response needs.
 func TextBytes(s string) int64 {
 	n := len(s)
+	if IsPlainText(s) {
+		return responseCopies * int64(n)
+	}
 	for _, r := range s {
 		switch {
 		case r == '"', r == '\\':

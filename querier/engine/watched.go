@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/prometheus/prometheus/model/histogram"
@@ -8,8 +9,7 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 )
 
-// watchedSet wraps a series set so that its iterators check for cancellation and count memory at
-// every sample.
+// watchedSet wraps a series set so that its iterators check for cancellation and count memory.
 type watchedSet struct {
 	storage.SeriesSet
 	ctx    context.Context //nolint:containedctx // The set does not outlive the query.
@@ -41,21 +41,26 @@ type watchedIterator struct {
 	chunkenc.Iterator
 	ctx    context.Context //nolint:containedctx // The iterator does not outlive the query.
 	memory *memoryUse
+	floats int64 // not yet counted
 	err    error
 }
 
+// floatsPerCheck is the number of float samples after which a watchedIterator checks the memory and the context.
+const floatsPerCheck = 64
+
 func (it *watchedIterator) Next() chunkenc.ValueType {
-	if it.err == nil {
-		it.err = it.ctx.Err()
-	}
 	if it.err != nil {
 		return chunkenc.ValNone
 	}
 	typ := it.Iterator.Next()
 	if typ == chunkenc.ValFloat {
-		if it.spend(readSampleBytes); it.err != nil {
-			return chunkenc.ValNone
+		if it.floats++; it.floats < floatsPerCheck {
+			return typ
 		}
+	}
+	it.spend(readSampleBytes * it.floats)
+	if it.floats, it.err = 0, cmp.Or(it.err, it.ctx.Err()); it.err != nil {
+		return chunkenc.ValNone
 	}
 	return typ
 }

@@ -109,17 +109,12 @@ func AppendPoints(out []byte, points []promql.FPoint) []byte {
 			s := uint32(p.T%periodMs) / 1000
 			out = append(append(out, prefix...), digit(s/1000), digit(s/100), digit(s/10), digit(s))
 		case p.T >= periodMs:
-			out = strconv.AppendInt(append(out, '['), p.T/1000, 10)
+			out = appendSeconds(out, p.T)
 			period, prefix = p.T/periodMs, out[start:len(out)-4]
-		case p.T < 0:
-			out = strconv.AppendInt(append(out, `[-`...), -(p.T / 1000), 10)
 		default:
-			out = strconv.AppendInt(append(out, '['), p.T/1000, 10)
+			out = appendSeconds(out, p.T)
 		}
-		if ms := p.T % 1000; ms != 0 {
-			abs := uint32(max(ms, -ms))
-			out = append(out, '.', digit(abs/100), digit(abs/10), digit(abs))
-		}
+		out = appendFraction(out, p.T)
 
 		bits := math.Float64bits(p.F)
 		v := &values[(bits^bits>>32)*0x9e3779b97f4a7c15>>56] // Fibonacci hashing
@@ -132,6 +127,33 @@ func AppendPoints(out []byte, points []promql.FPoint) []byte {
 		v.to = len(out)
 	}
 	return out
+}
+
+// AppendPoint appends one point to out as JSON.
+func AppendPoint(out []byte, p promql.FPoint) []byte {
+	out = append(appendFraction(appendSeconds(out, p.T), p.T), `,"`...)
+	return append(appendFloat(out, p.F), `"]`...)
+}
+
+// appendSeconds appends the start of a point, up to the whole seconds of its timestamp.
+func appendSeconds(out []byte, t int64) []byte {
+	if t < 0 {
+		return strconv.AppendInt(append(out, `[-`...), -(t / 1000), 10)
+	}
+	return strconv.AppendInt(append(out, '['), t/1000, 10)
+}
+
+// appendFraction appends the milliseconds of a timestamp, unless they are 0.
+func appendFraction(out []byte, t int64) []byte {
+	if t%1000 == 0 {
+		return out
+	}
+	return appendMilliseconds(out, t%1000)
+}
+
+func appendMilliseconds(out []byte, ms int64) []byte {
+	abs := uint32(max(ms, -ms)) //nolint:gosec // It is below 1000.
+	return append(out, '.', digit(abs/100), digit(abs/10), digit(abs))
 }
 
 // digit returns the last decimal digit of n.

@@ -8,6 +8,8 @@ import (
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"github.com/prometheus/prometheus/util/annotations"
+
+	"github.com/duramendb/duramen/internal/slab"
 )
 
 // ListsSeries reports whether hints, which may be nil, request only the labels of series.
@@ -51,11 +53,18 @@ func (q *Querier) listIndexed(
 	ctx context.Context, sortSeries bool, hints *storage.SelectHints, matchers []*labels.Matcher,
 ) (found []storage.Series, _ annotations.Annotations, _ error) {
 	set := q.selectBoth(ctx, sortSeries, hints, nil, matchers, q.accountant.HoldSeries)
+	var series slab.Of[listedSeries]
 	for set.Next() {
-		found = append(found, storage.NewListSeries(set.At().Labels(), nil))
+		found = append(found, series.New(listedSeries{set.At().Labels()}))
 	}
 	return found, set.Warnings(), set.Err()
 }
+
+// listedSeries is a series without samples.
+type listedSeries struct{ labels labels.Labels }
+
+func (s *listedSeries) Labels() labels.Labels                      { return s.labels }
+func (*listedSeries) Iterator(chunkenc.Iterator) chunkenc.Iterator { return chunkenc.NewNopIterator() }
 
 // maxDeletionSelectors limits the number of extra Select calls for one series API request. To hide
 // deleted series, the querier normally makes one extra call per selector in the tenant's deletion
