@@ -132,6 +132,7 @@ BENCH_sizing  = $(BENCH_ingest) -sizing
 BENCH_load    = $(GO) run ./test/bench/load
 BENCH_queries = $(GO) run ./test/bench/queries
 BENCH_years   = $(BENCH_queries) -workload=years
+BENCH_interfaces = $(GO) run ./test/bench/interfaces
 BENCH_scale   = $(GO) run ./test/bench/scale
 BENCH_zones   = $(GO) run ./test/bench/zones
 BENCH_store   = $(GO) run ./test/bench/store
@@ -139,7 +140,7 @@ BENCH_compact = $(GO) run ./test/bench/compact
 BENCH_size    = $(GO) run ./test/bench/size
 BENCHMARKS    = $(sort $(patsubst BENCH_%,%,$(filter BENCH_%,$(.VARIABLES))))
 
-bench: $(if $(filter ingest cluster load queries years size,$(NAME)),$(TOOLS))
-bench: $(if $(filter load queries years size,$(NAME)),victoriametrics)
+bench: $(if $(filter ingest cluster load queries years size interfaces,$(NAME)),$(TOOLS))
+bench: $(if $(filter load queries years size interfaces,$(NAME)),victoriametrics)
 bench: ## run a benchmark (NAME=name ARGS=flags); without NAME, list the benchmarks
 	$(or $(BENCH_$(NAME)),$(error set NAME to one of: $(BENCHMARKS))) $(ARGS)
