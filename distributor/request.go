@@ -101,14 +101,25 @@ func (r *request) release() {
 	if !reusable {
 		return
 	}
+	r.reset()
+	d.requests.Put(r)
+}
+
+// reset clears r, except for the buffers that it and the stages name. A new field or stage is therefore
+// cleared by default, and cannot pass data to the request of another tenant.
+func (r *request) reset() {
 	r.Request.Reset(nil, 0, nil)
 	r.labeler.reset()
 	r.tally.reset()
 	r.resolver.reset()
 	r.forwarder.reset()
-	r.rate, r.dedup, r.filter = rateCharge{}, deduplicator{}, sampleFilter{origin: r.filter.origin}
-	r.payload, r.reusable = payload{Request: r.Request, bodyBuffers: r.bodyBuffers}, false
-	d.requests.Put(r)
+	*r = request{
+		payload: payload{Request: r.Request, bodyBuffers: r.bodyBuffers},
+		stages: stages{
+			labeler: r.labeler, tally: r.tally, resolver: r.resolver, forwarder: r.forwarder,
+			filter: sampleFilter{origin: r.filter.origin},
+		},
+	}
 }
 
 // begin prepares r for a write request of the tenant with the given ID. It does not apply the
