@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/http"
 	"slices"
+	"sync"
 
 	"github.com/golang/snappy"
 	"github.com/klauspost/compress/gzip"
@@ -86,7 +87,7 @@ func (p *payload) decodeContent(encoding string) ([]byte, error) {
 	case "x-snappy-framed":
 		err = p.inflate(func(from io.Reader) (io.Reader, error) { return snappy.NewReader(from), nil })
 	case "gzip":
-		err = p.inflate(func(from io.Reader) (io.Reader, error) { return gzip.NewReader(from) })
+		err = p.inflateGzip()
 	case "zstd":
 		err = p.inflateZstd()
 	default:
@@ -94,6 +95,20 @@ func (p *payload) decodeContent(encoding string) ([]byte, error) {
 			quote(encoding))
 	}
 	return p.body, err
+}
+
+// gzipReaders holds values of type *gzip.Reader. A new reader allocates about 45 KB, which would dominate the
+// cost of a small request.
+var gzipReaders = sync.Pool{New: func() any { return new(gzip.Reader) }}
+
+// inflateGzip decompresses p.compressed into p.body.
+func (p *payload) inflateGzip() error {
+	reader, _ := gzipReaders.Get().(*gzip.Reader)
+	defer func() {
+		_ = reader.Reset(http.NoBody) // This drops the reference to the body, and fails because there is no header.
+		gzipReaders.Put(reader)
+	}()
+	return p.inflate(func(from io.Reader) (io.Reader, error) { return reader, reader.Reset(from) })
 }
 
 // inflateZstd decompresses p.compressed into p.body. The decoder allocates the window that a frame
