@@ -5,6 +5,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/duramendb/duramen/distributor/ingest/conversioncache"
 	"github.com/duramendb/duramen/distributor/tenantcache"
 )
 
@@ -83,6 +84,7 @@ type cache struct {
 	shards                 [cacheShards]shard
 	sources                sourceTable
 	owners                 [cacheShards]ownerTable
+	conversions            conversioncache.Cache
 }
 
 // shard is one part of the distributor's cache of series IDs. It is a hash table with its own lock.
@@ -226,6 +228,7 @@ func (c *cache) evict(minute uint32) (dropped int) {
 		s.mu.Unlock()
 	}
 	c.evictOwners(minute)
+	c.conversions.Clear(c.bytes) // The budget is full, and references have priority.
 	return dropped
 }
 
@@ -259,6 +262,7 @@ func (c *cache) close() {
 		c.owners[i].close(c.bytes)
 	}
 	c.sources.close(c.bytes)
+	c.conversions.Close(c.bytes)
 }
 
 // tenantCache holds the cache of a tenant's recently written series. For each series, the cache

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/duramendb/duramen/distributor/ingest/conversioncache"
 	"github.com/duramendb/duramen/distributor/ingest/remotewrite"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/tenant/budget/inflight"
@@ -45,6 +46,9 @@ type Input struct {
 	Now time.Time
 	// MaxTime is the latest timestamp that the distributor accepts, in milliseconds since the Unix epoch.
 	MaxTime int64
+	// Cache holds the earlier conversions of the tenant. The limits can change during a request, so the keys must
+	// include the limits that the converter uses.
+	Cache conversioncache.Handle
 
 	labeler *labeler // nil if no limits apply
 }
@@ -77,7 +81,10 @@ func (d *Distributor) WriteHTTP(w http.ResponseWriter, req *http.Request, u Uplo
 		r.tally.listRejected = u.ListRejected
 		r.labeler.relabeling.keepLabel = u.KeepLabel
 		r.Request.Reset(r.converted[:0], 0, r)
-		in := Input{Body: body, Tenant: r.tenant.id, Now: now, MaxTime: r.maxTime(now), labeler: &r.labeler}
+		in := Input{
+			Body: body, Tenant: r.tenant.id, Now: now, MaxTime: r.maxTime(now), labeler: &r.labeler,
+			Cache: r.tenant.cache(r.limits.Epoch).conversions.Open(d.budget, r.tenant.bytes, r.minute),
+		}
 		err = u.Convert(in, &r.Request)
 		r.converted = r.Buf
 		return err

@@ -16,6 +16,7 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/distributor/ingest/conversioncache"
 	"github.com/duramendb/duramen/distributor/ingest/remotewrite"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/protocol/ingesterapi"
@@ -169,4 +170,36 @@ func FuzzDecodeContent(f *testing.F) {
 			require.Contains(t, []errkind.Kind{errkind.Invalid, errkind.TooLarge}, errkind.Of(err), "%v", err)
 		}
 	})
+}
+
+func TestConversionsAreCachedPerTenantAndLimits(t *testing.T) {
+	limits := permissiveLimits()
+	d, _ := newTestDistributor(t, pusherFunc(acceptAll), limits)
+	isCached := func(tenantID string) (cached bool) {
+		req := httptest.NewRequestWithContext(tenant.WithID(t.Context(), tenantID), http.MethodPost, "/", nil)
+		convert := func(in Input, _ *remotewrite.Request) error {
+			key := conversioncache.NewKey("test")
+			cached = in.Cache.Get(key) != nil
+			in.Cache.Put(key, make([]byte, 1000))
+			return nil
+		}
+		_, err := d.WriteHTTP(httptest.NewRecorder(), req, Upload{Convert: convert})
+		require.NoError(t, err)
+		return cached
+	}
+
+	require.False(t, isCached("a"))
+	require.True(t, isCached("a"))
+	used := d.budget.Used()
+	require.Greater(t, used, int64(1000))
+
+	limits.Epoch++
+	require.False(t, isCached("a"))
+	require.Equal(t, used, d.budget.Used())
+	require.False(t, isCached("b"))
+
+	for _, state := range d.tenants.All() {
+		state.Evict(0)
+	}
+	require.Zero(t, d.budget.Used(), "a full budget is left to the references")
 }

@@ -10,7 +10,7 @@ package collision
 import (
 	"fmt"
 
-	"github.com/prometheus/prometheus/model/labels"
+	"github.com/cespare/xxhash/v2"
 
 	"github.com/duramendb/duramen/distributor"
 	"github.com/duramendb/duramen/distributor/ingest/remotewrite"
@@ -66,27 +66,33 @@ type Checker struct {
 	example  string                 // for Reject
 }
 
-// NewChecker returns a Checker for the request r, with room for the given number of series.
+var seriesMaps MapPool[uint64, firstSample]
+
+// NewChecker returns a Checker for the request r, with room for the given number of series. The caller must call
+// Release.
 func NewChecker(in distributor.Input, r *remotewrite.Request, series int) (*Checker, error) {
 	if err := r.Charge(series * entryBytes); err != nil {
 		return nil, err
 	}
 	return &Checker{
 		request: r, input: in,
-		reserved: series, series: make(map[uint64]firstSample, series), samples: map[sampleKey]uint32{},
+		reserved: series, series: seriesMaps.Get(series), samples: map[sampleKey]uint32{},
 	}, nil
 }
 
-// Check records that p becomes a sample of the series lset. It reports whether another point of the request has
+// Release ends the use of c.
+func (c *Checker) Release() { seriesMaps.Put(c.series, c.reserved) }
+
+// Check records that p becomes a sample of a series. It reports whether another point of the request has
 // taken the millisecond. The caller must then pass the sample to Reject instead of adding it.
 //
 // Streams that collide only cause a warning, because one stream may be the successor of the other.
-func (c *Checker) Check(lset labels.Labels, p Point) (taken bool, _ error) {
+func (c *Checker) Check(encoded remotewrite.EncodedLabels, p Point) (taken bool, _ error) {
 	if p.T > c.input.MaxTime { // The distributor rejects the sample, so it collides with nothing.
 		return false, nil
 	}
 
-	series := lset.Hash()
+	series := xxhash.Sum64(encoded)
 	s := firstSample{t: p.T, stream: fingerprint(p.Stream), point: fingerprint(p.Stream, p.Instant, p.Occurrence)}
 	first, repeated := c.series[series]
 	if !repeated {
@@ -113,6 +119,7 @@ func (c *Checker) Check(lset labels.Labels, p Point) (taken bool, _ error) {
 	}
 
 	// The collisions of a dropped series lose no data.
+	lset := encoded.Labels()
 	if _, stored, err := c.input.Stored(lset); err != nil || !stored {
 		return false, err
 	}
@@ -122,12 +129,13 @@ func (c *Checker) Check(lset labels.Labels, p Point) (taken bool, _ error) {
 	return taken, nil
 }
 
-// Reject reports a sample of the series lset as rejected. The labels are charged although they are not kept,
+// Reject reports a sample of a series as rejected. The labels are charged although they are not kept,
 // because the memory limit also bounds the CPU time of a conversion.
-func (c *Checker) Reject(lset labels.Labels) error {
+func (c *Checker) Reject(lset remotewrite.EncodedLabels) error {
 	if c.example == "" {
-		c.example = fmt.Sprintf("%.300s: the request has another point for this series and millisecond", lset)
+		c.example = fmt.Sprintf("%.300s: the request has another point for this series and millisecond",
+			lset.Labels())
 	}
 	c.request.Reject(ingesterapi.ReasonDuplicate, 1, c.example)
-	return c.request.Charge(rejectionBytes + int(lset.ByteSize()))
+	return c.request.Charge(rejectionBytes + len(lset))
 }

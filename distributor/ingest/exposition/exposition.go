@@ -5,7 +5,9 @@ package exposition
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
+	"fmt"
 	"io"
 	"mime"
 
@@ -18,6 +20,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/duramendb/duramen/distributor"
+	"github.com/duramendb/duramen/distributor/ingest/conversioncache"
 	"github.com/duramendb/duramen/distributor/ingest/protocost"
 	"github.com/duramendb/duramen/distributor/ingest/remotewrite"
 	"github.com/duramendb/duramen/internal/errkind"
@@ -48,6 +51,11 @@ type Sample struct {
 	seriesText []byte
 	// timeText is the timestamp as OpenMetrics spells it, which can be finer than T. It is empty in other formats.
 	timeText []byte
+
+	// record is set instead of Labels if the series is cached. Otherwise, key is the key for its
+	// record, or the zero Key if the series must not be cached.
+	record conversioncache.Record
+	key    conversioncache.Key
 }
 
 // costStep is charged for each pass over a line. Empty lines and comments need no memory, but only a
@@ -61,6 +69,13 @@ const costStep = 1
 // A body with an unknown content type is read as the text format, because curl sends the content
 // type of a form by default. The text format needs no final newline.
 func Parse(body []byte, contentType string, r *remotewrite.Request, visit func(*Sample) error) error {
+	return parseBody(body, contentType, r, noCache(), visit)
+}
+
+// parseBody is like Parse, but builds no labels for the series that are cached.
+func parseBody(
+	body []byte, contentType string, r *remotewrite.Request, cache *seriesCache, visit func(*Sample) error,
+) error {
 	media, _, _ := mime.ParseMediaType(contentType) // An invalid content type is an unknown content type.
 	if media == "application/vnd.google.protobuf" {
 		return parseProtobuf(body, r, visit)
@@ -75,15 +90,30 @@ func Parse(body []byte, contentType string, r *remotewrite.Request, visit func(*
 		return err
 	}
 	openMetrics := media == "application/openmetrics-text"
-	text, err := normalize(body, openMetrics, r)
-	if err != nil {
+	if cache.text, err = normalize(cache.text, body, openMetrics, r); err != nil {
 		return err
 	}
 	if openMetrics {
-		return parse(textparse.NewOpenMetricsParser(text, labels.NewSymbolTable()), r, withTimeText(text, visit))
+		cache.root = cache.root.With([]byte(media))
+		p := textparse.NewOpenMetricsParser(cache.text, labels.NewSymbolTable())
+		return parse(p, r, cache, withTimeText(cache.text, visit))
 	}
-	return parse(textparse.NewPromParser(text, labels.NewSymbolTable(), false), r, visit)
+
+	hasPlaceholders, err := cache.replaceCachedLines(r)
+	if err != nil {
+		return err
+	}
+	err = parse(textparse.NewPromParser(cache.text, labels.NewSymbolTable(), false), r, cache, visit)
+	if _, ok := errors.AsType[syntaxError](err); ok && hasPlaceholders { // The error may quote a placeholder.
+		return cmp.Or(Parse(body, contentType, r, func(*Sample) error { return nil }), err)
+	}
+	return err
 }
+
+// syntaxError is an error of Prometheus' parsers.
+type syntaxError struct{ error }
+
+func (e syntaxError) Error() string { return fmt.Sprintf("%.500s", e.error.Error()) }
 
 // withTimeText returns a visitor that sets Sample.timeText and then calls visit. The parser does not return that
 // text, but each line of OpenMetrics is either one sample or starts with "#".
@@ -130,6 +160,9 @@ func checkLines(body []byte, r *remotewrite.Request) (longest int, err error) {
 }
 
 func hasOpenQuote(line []byte) (open bool) {
+	if bytes.IndexByte(line, '\\') < 0 {
+		return bytes.Count(line, []byte(`"`))%2 == 1
+	}
 	for i := 0; i < len(line); i++ {
 		switch line[i] {
 		case '\\':
@@ -158,7 +191,7 @@ var familyType = func() *protocost.Type {
 // family without metrics, and a few million of them would overflow the stack.
 func parseProtobuf(body []byte, r *remotewrite.Request, visit func(*Sample) error) error {
 	symbols := labels.NewSymbolTable()
-	meter := protocost.Meter{Charge: r.Charge}
+	meter, cache := protocost.Meter{Charge: r.Charge}, noCache()
 	for len(body) > 0 {
 		family, n := protowire.ConsumeBytes(body)
 		if n < 0 {
@@ -179,7 +212,7 @@ func parseProtobuf(body []byte, r *remotewrite.Request, visit func(*Sample) erro
 
 		const keepClassicBuckets = true
 		p := textparse.NewProtobufParser(body[:n], false, keepClassicBuckets, false, false, symbols)
-		if err := parse(p, r, visit); err != nil {
+		if err := parse(p, r, cache, visit); err != nil {
 			return err
 		}
 		body = body[n:]
@@ -207,25 +240,26 @@ func checkFamily(encoded []byte) error {
 	return nil
 }
 
-func parse(p textparse.Parser, r *remotewrite.Request, visit func(*Sample) error) error {
+func parse(p textparse.Parser, r *remotewrite.Request, cache *seriesCache, visit func(*Sample) error) error {
 	var (
 		declared families
 		s        Sample
 	)
+	cache.setType("")
 	for {
 		entry, err := p.Next()
 		if errors.Is(err, io.EOF) {
 			return declared.addUsed(r)
 		}
 		if err != nil {
-			return errkind.New(errkind.Invalid, "parse request body: %.500s", err.Error())
+			return errkind.New(errkind.Invalid, "parse request body: %w", syntaxError{err})
 		}
 
 		if err := r.Charge(costStep); err != nil {
 			return err
 		}
 
-		switch entry { // Comments are ignored.
+		switch entry {
 		case textparse.EntryHelp:
 			name, help := p.Help()
 			declared.declare(name).Help = string(help)
@@ -237,13 +271,15 @@ func parse(p textparse.Parser, r *remotewrite.Request, visit func(*Sample) error
 		case textparse.EntryType:
 			name, typ := p.Type()
 			declared.declare(name).Type = typ
+			cache.setType(typ)
 			err = r.Charge(costDeclaration + len(name))
 		case textparse.EntrySeries, textparse.EntryHistogram:
-			s.read(p, entry)
-			if f := declared.use(s.Family); f != nil {
-				s.Family, s.Type = f.name, f.metadata.Type
+			s.read(p, entry, cache)
+			err = visit(s.setFamily(&declared))
+		case textparse.EntryComment:
+			if cache.readLine(&s) {
+				err = visit(s.setFamily(&declared))
 			}
-			err = visit(&s)
 		}
 		if err != nil {
 			return err
@@ -252,7 +288,7 @@ func parse(p textparse.Parser, r *remotewrite.Request, visit func(*Sample) error
 }
 
 // read sets s to the parser's current sample.
-func (s *Sample) read(p textparse.Parser, entry textparse.Entry) {
+func (s *Sample) read(p textparse.Parser, entry textparse.Entry, cache *seriesCache) {
 	*s = Sample{Sample: remotewrite.Sample{Exemplars: s.Exemplars[:0]}}
 	var timestamp *int64
 	if entry == textparse.EntryHistogram {
@@ -264,9 +300,23 @@ func (s *Sample) read(p textparse.Parser, entry textparse.Entry) {
 		s.T, s.HasTimestamp = *timestamp, true
 	}
 
-	p.Labels(&s.Labels)
-	s.Family = s.Labels.Get(model.MetricNameLabel)
+	if cache.lookup(s); s.record == nil {
+		p.Labels(&s.Labels)
+	}
 	for e := (exemplar.Exemplar{}); p.Exemplar(&e); e = (exemplar.Exemplar{}) {
 		s.Exemplars = append(s.Exemplars, e)
 	}
+}
+
+// setFamily sets the family and the type of s, and returns s.
+func (s *Sample) setFamily(declared *families) *Sample {
+	if s.record != nil {
+		s.Family = metricNameOf(s.record)
+	} else {
+		s.Family = s.Labels.Get(model.MetricNameLabel)
+	}
+	if f := declared.use(s.Family); f != nil {
+		s.Family, s.Type = f.name, f.metadata.Type
+	}
+	return s
 }

@@ -11,10 +11,12 @@ import (
 	"strings"
 
 	"github.com/cespare/xxhash/v2"
+	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/model/labels"
 
 	"github.com/duramendb/duramen/distributor"
 	"github.com/duramendb/duramen/distributor/ingest/collision"
+	"github.com/duramendb/duramen/distributor/ingest/conversioncache"
 	"github.com/duramendb/duramen/distributor/ingest/remotewrite"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/protocol/ingesterapi"
@@ -25,6 +27,15 @@ const maxExtraLabels = 64
 
 // costOriginal is the memory of a map entry with two hashes.
 const costOriginal = 40
+
+// maxExpectedSeries limits the series for which memory is allocated in advance. minLineBytes is the size of a short
+// line, and keeps that memory proportional to the body.
+const (
+	maxExpectedSeries = 10_000
+	minLineBytes      = 64
+)
+
+var protocolKey = conversioncache.NewKey("text")
 
 // ImportHandler returns the handler of /api/v1/import/prometheus. It responds with 204 if no sample
 // was rejected or merged. Samples without a timestamp get the parameter timestamp, or else the time of arrival.
@@ -71,18 +82,29 @@ func convertImport(req *http.Request, in distributor.Input, r *remotewrite.Reque
 	}
 
 	r.MergeAdvice = "lines with different labels must still differ after extra_label is applied"
-	collisions, err := collision.NewChecker(in, r, 0)
+	expected := min(bytes.Count(in.Body, []byte("\n")), len(in.Body)/minLineBytes, maxExpectedSeries)
+	collisions, err := collision.NewChecker(in, r, expected)
 	if err != nil {
 		return err
 	}
+	defer collisions.Release()
+	buffers := newBuffers()
+	defer buffers.release()
+
 	im := importer{
 		request: r, collisions: collisions, untimed: collision.Point{T: timestamp},
-		extra: extra, builder: labels.NewBuilder(labels.EmptyLabels()), originals: map[uint64]uint64{},
+		cache: seriesCache{Handle: in.Cache, root: protocolKey, buffers: buffers},
+	}
+	if len(extra) > 0 {
+		im.extra, im.builder, im.originals = extra, labels.NewBuilder(labels.EmptyLabels()), map[uint64]uint64{}
+	}
+	for _, l := range extra {
+		im.cache.root = im.cache.root.With([]byte(l.Name)).With([]byte(l.Value))
 	}
 	if timestamp == 0 { // A sample that gets the time of arrival never repeats a sample of another request.
 		im.untimed = collision.Point{T: in.Now.UnixMilli(), Instant: rand.Uint64()}
 	}
-	return Parse(in.Body, req.Header.Get("Content-Type"), r, im.add)
+	return parseBody(in.Body, req.Header.Get("Content-Type"), r, &im.cache, im.add)
 }
 
 // importer holds the state of one import request.
@@ -94,34 +116,68 @@ type importer struct {
 	extra     []labels.Label
 	builder   *labels.Builder
 	originals map[uint64]uint64 // hash of the labels in the body, by hash of the stored labels
+
+	cache seriesCache
+	// These buffers hold parts of the current line.
+	encoded, nonEmpty remotewrite.EncodedLabels
+	record            conversioncache.Record
 }
 
 // add adds s to the request, or rejects it if an earlier line has taken its millisecond.
-func (im *importer) add(s *Sample) (err error) {
-	p := im.identify(s)
-	s.T = p.T
-	if p.Stream, err = im.setExtraLabels(s); err != nil {
+func (im *importer) add(s *Sample) error {
+	var series importedSeries
+	if s.record != nil {
+		series.read(s.record)
+	} else {
+		series = im.convertSeries(s)
+	}
+	if err := im.checkOriginal(&series); err != nil {
 		return err
 	}
 
-	switch taken, err := im.collisions.Check(s.Labels.WithoutEmpty(), p); {
+	p := im.identify(s, &series)
+	s.T, p.Stream = p.T, series.replaced
+	switch taken, err := im.collisions.Check(series.nonEmpty, p); {
 	case err != nil:
 		return err
 	case taken:
-		return im.collisions.Reject(s.Labels)
+		return im.collisions.Reject(series.labels)
 	}
 	s.Origin = p.Origin().AsExclusive()
-	return im.request.AddSample(&s.Sample)
+	return im.request.AddEncoded(series.labels, &s.Sample)
+}
+
+// convertSeries converts the labels of s, and caches the result. The result is valid until the next call.
+func (im *importer) convertSeries(s *Sample) importedSeries {
+	series := importedSeries{name: s.Labels.Get(model.MetricNameLabel), spelling: xxhash.Sum64(s.seriesText)}
+	lset := s.Labels
+	if len(im.extra) > 0 {
+		lset, series.replaced = im.setExtraLabels(lset)
+		series.original, series.stored = s.Labels.WithoutEmpty().Hash(), lset.Hash()
+	}
+	im.encoded.Set(lset)
+	series.labels, series.nonEmpty = im.encoded, im.encoded
+	if nonEmpty := lset.WithoutEmpty(); !labels.Equal(nonEmpty, lset) {
+		im.nonEmpty.Set(nonEmpty)
+		series.nonEmpty = im.nonEmpty
+	}
+
+	if s.key != (conversioncache.Key{}) {
+		im.record = im.record[:0]
+		series.write(&im.record)
+		im.cache.Put(s.key, im.record)
+	}
+	return series
 }
 
 // identify returns the identity of s without its stream. A line repeats an earlier line only if it has a
 // timestamp, and spells the series in the same way.
-func (im *importer) identify(s *Sample) collision.Point {
+func (im *importer) identify(s *Sample, series *importedSeries) collision.Point {
 	if !s.HasTimestamp {
 		im.untimed.Occurrence++
 		return im.untimed
 	}
-	p := collision.Point{T: s.T, Occurrence: xxhash.Sum64(s.seriesText)}
+	p := collision.Point{T: s.T, Occurrence: series.spelling}
 	const millisecondDigits = 3
 	if _, fraction, _ := bytes.Cut(bytes.TrimRight(s.timeText, "0"), []byte(".")); len(fraction) > millisecondDigits {
 		p.Instant = xxhash.Sum64(fraction)
@@ -129,28 +185,30 @@ func (im *importer) identify(s *Sample) collision.Point {
 	return p
 }
 
-// setExtraLabels applies the parameter extra_label to s. It returns a hash of the values that it has replaced.
+// setExtraLabels applies the parameter extra_label. It also returns a hash of the values that it has replaced.
 // A missing label counts as an empty value.
-func (im *importer) setExtraLabels(s *Sample) (replaced uint64, _ error) {
-	if len(im.extra) == 0 {
-		return 0, nil
-	}
-	original := s.Labels.WithoutEmpty().Hash()
-	im.builder.Reset(s.Labels)
+func (im *importer) setExtraLabels(lset labels.Labels) (_ labels.Labels, replaced uint64) {
+	im.builder.Reset(lset)
 	for _, l := range im.extra {
-		if old := s.Labels.Get(l.Name); old != l.Value {
+		if old := lset.Get(l.Name); old != l.Value {
 			replaced += xxhash.Sum64String(l.Name + "=" + old)
 		}
 		im.builder.Set(l.Name, l.Value)
 	}
-	s.Labels = im.builder.Labels()
+	return im.builder.Labels(), replaced
+}
 
-	stored := s.Labels.Hash()
-	if known, ok := im.originals[stored]; ok && known != original {
-		return 0, errkind.New(errkind.Invalid, "extra_label gives different series the same labels: %.500s", s.Labels)
+// checkOriginal returns an error if extra_label merges the series with another series of the request.
+func (im *importer) checkOriginal(s *importedSeries) error {
+	if len(im.extra) == 0 {
+		return nil
 	}
-	im.originals[stored] = original
-	return replaced, im.request.Charge(costOriginal)
+	if known, ok := im.originals[s.stored]; ok && known != s.original {
+		return errkind.New(errkind.Invalid, "extra_label gives different series the same labels: %.500s",
+			s.labels.Labels())
+	}
+	im.originals[s.stored] = s.original
+	return im.request.Charge(costOriginal)
 }
 
 // extraLabels returns the labels of the parameter extra_label.

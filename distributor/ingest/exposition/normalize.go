@@ -2,6 +2,7 @@ package exposition
 
 import (
 	"bytes"
+	"slices"
 
 	"github.com/duramendb/duramen/distributor/ingest/remotewrite"
 )
@@ -10,14 +11,14 @@ import (
 const blanks = " \t"
 
 // normalize returns a copy of body in the strict syntax of Prometheus' parsers. It converts CR LF.
-// Except in OpenMetrics, it also converts the spellings that the Pushgateway accepts.
-func normalize(body []byte, openMetrics bool, r *remotewrite.Request) ([]byte, error) {
+// Except in OpenMetrics, it also converts the spellings that the Pushgateway accepts. It overwrites buffer.
+func normalize(buffer, body []byte, openMetrics bool, r *remotewrite.Request) ([]byte, error) {
 	size := len(body) + bytes.Count(body, []byte("#")) + 2 // A comment can grow, and the parser adds a newline.
 	if err := r.Charge(size); err != nil {
 		return nil, err
 	}
 
-	text := make([]byte, 0, size)
+	text := slices.Grow(buffer[:0], size)
 	for line := range bytes.Lines(body) {
 		if err := r.Charge(costStep); err != nil {
 			return nil, err

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"sync"
 	"time"
 	"unicode/utf8"
 	"unsafe"
@@ -16,6 +17,7 @@ import (
 	"github.com/prometheus/common/model"
 
 	"github.com/duramendb/duramen/distributor"
+	"github.com/duramendb/duramen/distributor/ingest/conversioncache"
 	"github.com/duramendb/duramen/distributor/ingest/remotewrite"
 	"github.com/duramendb/duramen/protocol/ingesterapi"
 )
@@ -33,6 +35,8 @@ const (
 	costError = 512
 	// maxExpectedPoints limits the points that are allocated in advance. InfluxDB recommends this batch size.
 	maxExpectedPoints = 5000
+	// maxPooledBody is the size of the largest request whose buffers are reused.
+	maxPooledBody = 1 << 20
 )
 
 // converter converts one request body.
@@ -44,12 +48,37 @@ type converter struct {
 	suffix    bool          // true if the field "value" also becomes a suffix of the metric name
 	utf8Names bool          // true if names are stored unchanged
 	database  database
+	cache     conversioncache.Handle
 
 	textFields int
-	points     []point
+	hasPoints  bool
+	nextHead   int // the first of heads that the decoder has not passed
+	*buffers
+}
+
+// buffers is the part of a converter that is reused for later requests.
+type buffers struct {
+	points  []point
+	heads   []head
+	lookups []conversioncache.Lookup // one for each head
+	text    []byte                   // see replaceCachedHeads
+
 	// These buffers hold parts of the current line.
 	tags                   [][]byte // encoded labels in scratch
 	scratch, name, encoded []byte
+	record                 conversioncache.Record
+}
+
+var pooledBuffers = sync.Pool{New: func() any { return new(buffers) }}
+
+// release returns the buffers to the pool, unless the request was large.
+func (c *converter) release(bodyBytes int) {
+	if bodyBytes <= maxPooledBody {
+		clear(c.lookups)
+		c.points, c.heads, c.lookups = c.points[:0], c.heads[:0], c.lookups[:0]
+		pooledBuffers.Put(c.buffers)
+	}
+	c.buffers, c.body = nil, nil
 }
 
 // convert adds the samples of the body to the request. It rejects invalid lines and converts the
@@ -59,6 +88,9 @@ func (c *converter) convert() error {
 	if err := distributor.CheckNewlines(c.body); err != nil {
 		return err
 	}
+	c.buffers, _ = pooledBuffers.Get().(*buffers)
+	defer c.release(len(c.body))
+
 	longest, lines := 0, 0
 	for line := range bytes.Lines(c.body) {
 		lines++
@@ -66,14 +98,20 @@ func (c *converter) convert() error {
 	}
 	// A text field can span lines. The decoder copies it if it has escapes, and quotes it in an error
 	// if it is not valid UTF-8.
-	if !utf8.Valid(c.body) {
+	isText := utf8.Valid(c.body)
+	if !isText {
 		longest = len(c.body)
 	}
 	expected := min(lines, maxExpectedPoints)
 	if err := c.r.Charge(costLineByte*longest + 2*len(c.body) + expected*int(unsafe.Sizeof(point{}))); err != nil {
 		return err
 	}
-	c.points = make([]point, 0, expected)
+	c.points = slices.Grow(c.points, expected)
+	if isText && c.cache.Enabled() { // An error must not quote a placeholder.
+		if err := c.replaceCachedHeads(); err != nil {
+			return err
+		}
+	}
 
 	for d := lineprotocol.NewDecoderWithBytes(c.body); d.Next(); {
 		first := len(c.points)
@@ -89,23 +127,19 @@ func (c *converter) convert() error {
 		}
 	}
 
+	c.hasPoints = len(c.points) > 0
 	return addPoints(c.r, c.points)
 }
 
 // convertLine appends one point for each field of a line that is not text. It returns a
 // *lineprotocol.DecodeError if the line is invalid.
 func (c *converter) convertLine(d *lineprotocol.Decoder) error {
-	measurement, err := d.Measurement()
+	stream, err := c.convertHead(d)
 	if err != nil {
 		return err
 	}
-	c.name = c.appendName(c.name[:0], measurement, true)
-	prefix, stream, first := len(c.name), xxhash.Sum64(measurement), len(c.points)
-	renamed, err := c.encodeTags(d)
-	if err != nil {
-		return err
-	}
-	stream = 31*(31*stream+renamed) + c.database.hash
+	stream = 31*stream + c.database.hash
+	prefix, first := len(c.name), len(c.points)
 
 	for tagBytes := len(c.encoded); ; {
 		key, kind, text, err := d.NextFieldBytes()
@@ -141,6 +175,27 @@ func (c *converter) convertLine(d *lineprotocol.Decoder) error {
 		c.points[i].nanos = nanos
 	}
 	return err
+}
+
+// convertHead sets c.name to the start of the metric names of a line, and c.encoded to their other labels. It
+// returns a hash of the names before their conversion.
+func (c *converter) convertHead(d *lineprotocol.Decoder) (stream uint64, _ error) {
+	measurement, err := d.Measurement()
+	if err != nil {
+		return 0, err
+	}
+	h := c.findHead(measurement)
+	if h != nil && h.Record != nil {
+		return c.loadHead(h.Record), nil
+	}
+
+	c.name = c.appendName(c.name[:0], measurement, true)
+	stream = 31 * xxhash.Sum64(measurement)
+	renamed, err := c.encodeTags(d)
+	if stream += renamed; err == nil && h != nil {
+		c.saveHead(h.Key, stream)
+	}
+	return stream, err
 }
 
 // encodeTags sets c.encoded to the labels for the tags of a line. It sorts them, so that the encoded

@@ -7,12 +7,13 @@ import (
 	"time"
 	"unsafe"
 
+	"github.com/duramendb/duramen/distributor/ingest/collision"
 	"github.com/duramendb/duramen/distributor/ingest/remotewrite"
 	"github.com/duramendb/duramen/protocol/ingesterapi"
 )
 
-// collision is the format of the example for a lost value. Its argument is the metric name.
-const collision = "%.200s: different fields or timestamps map to one series and millisecond"
+// collisionFormat is the format of the example for a lost value. Its argument is the metric name.
+const collisionFormat = "%.200s: different fields or timestamps map to one series and millisecond"
 
 // point is the value of one field of one line.
 type point struct {
@@ -29,6 +30,8 @@ func (p point) name(buf []byte) []byte { return buf[int(p.labels.To)-p.nameBytes
 // millis converts a timestamp from nanoseconds to milliseconds, and rounds down.
 func millis(nanos int64) int64 { return time.Unix(0, nanos).UnixMilli() }
 
+var spanMaps collision.MapPool[string, remotewrite.Span]
+
 // addPoints adds the points to r, with one entry per series and its samples in time order.
 //
 // A series can store one sample per millisecond, and the last point wins. InfluxDB also overwrites
@@ -36,7 +39,8 @@ func millis(nanos int64) int64 { return time.Unix(0, nanos).UnixMilli() }
 // its value is the same, because it may count an event.
 func addPoints(r *remotewrite.Request, points []point) error {
 	// Give all points of a series the same span. The keys refer to r.Buf, which no longer changes.
-	first := make(map[string]remotewrite.Span, len(points))
+	first := spanMaps.Get(len(points))
+	defer spanMaps.Put(first, len(points))
 	for i, p := range points {
 		key := unsafe.String(&r.Buf[p.labels.From], p.labels.Len()) //nolint:gosec // avoids a copy per series
 		if span, ok := first[key]; ok {
@@ -56,7 +60,7 @@ func addPoints(r *remotewrite.Request, points []point) error {
 		last := i+1 == len(points) || points[i+1].labels != p.labels
 		if !last && millis(points[i+1].nanos) == t {
 			if next := points[i+1]; next.nanos != p.nanos || next.stream != p.stream {
-				r.Reject(ingesterapi.ReasonDuplicate, 1, fmt.Sprintf(collision, p.name(r.Buf)))
+				r.Reject(ingesterapi.ReasonDuplicate, 1, fmt.Sprintf(collisionFormat, p.name(r.Buf)))
 			}
 			continue
 		}

@@ -109,7 +109,10 @@ func (h writeHandler) serve(w http.ResponseWriter, req *http.Request) {
 			}
 			r.MergeAdvice = "rename the source, or set the limit influx_utf8_names"
 			l := h.limits.For(in.Tenant)
-			c = converter{r: r, body: in.Body, now: in.Now, suffix: l.InfluxValueSuffix, utf8Names: l.InfluxUTF8Names}
+			c = converter{
+				r: r, body: in.Body, now: in.Now, cache: in.Cache,
+				suffix: l.InfluxValueSuffix, utf8Names: l.InfluxUTF8Names,
+			}
 			if c.unit, err = parsePrecision(query.Get("precision")); err != nil {
 				return err
 			}
@@ -127,7 +130,7 @@ func (h writeHandler) serve(w http.ResponseWriter, req *http.Request) {
 	h.textFields.Add(float64(c.textFields))
 	if len(result.Rejected) > 0 {
 		message := h.partialPrefix + result.Explain()
-		if len(c.points) == 0 {
+		if !c.hasPoints {
 			message += distributor.EndpointHint
 		}
 		http.Error(w, message, errkind.Invalid.HTTPStatus())

@@ -15,6 +15,7 @@ import (
 
 	"github.com/duramendb/duramen/distributor"
 	"github.com/duramendb/duramen/distributor/ingest/collision"
+	"github.com/duramendb/duramen/distributor/ingest/conversioncache"
 	"github.com/duramendb/duramen/distributor/ingest/remotewrite"
 	"github.com/duramendb/duramen/internal/errkind"
 )
@@ -24,9 +25,6 @@ const warningUnknownFields = "unknown_fields"
 
 const collisionAdvice = "give each sender its own " + instanceAttribute + ", or keep the difference with " +
 	"otlp_promote_resource_attributes or otlp_translation_strategy"
-
-// infoBytes is the memory of an entry in conversion.infos, with room to grow.
-const infoBytes = 64
 
 // noPoint marks a sample of target_info in summary.pointOf.
 const noPoint = -1
@@ -61,12 +59,6 @@ type family struct {
 	metadata metadata.Metadata
 }
 
-// infoKey identifies a sample of target_info by the hash of its labels and its timestamp.
-type infoKey struct {
-	series uint64
-	t      int64
-}
-
 // conversion holds the state of one export request. It is the storage.AppenderV2 of Prometheus' converter.
 type conversion struct {
 	summary
@@ -74,119 +66,201 @@ type conversion struct {
 	request    *remotewrite.Request
 	settings   *settings
 	collisions *collision.Checker
-	fail       context.CancelCauseFunc
+	filter     filter
+	accepted   int32 // number of points whose samples were added or have collided
 
+	scan        *scan
+	nextScanned int   // the first of scan.points that addCachedPoints has not reached
+	nextMetric  int32 // the first of scan.descriptions whose metadata addCachedPoints has not added
+
+	// These fields describe the current resource. points lists its decoded points for which the converter has yet
+	// to append samples. After these samples, the converter appends target_info.
+	target target
+	span   timeSpan // of the accepted points
 	points []point
-	// The next sample belongs to points[current], which already has the given number of samples. After the
-	// points of a resource, the converter appends target_info.
-	current, appended int32
-	targetInfo        labels.Labels // of the current resource; empty before its first sample
-	targetInfoHash    uint64
-	infos             map[infoKey]bool // the samples of target_info
 
+	infos map[infoKey]bool // the samples of target_info
 	// families holds the metadata that the request already has, and last is its latest entry. A
 	// collector repeats the metadata for each resource.
 	families map[family]bool
 	last     family
+
+	converter *prometheusremotewrite.PrometheusConverter // nil until a point needs it
+	fail      context.CancelCauseFunc                    // stops the converter
+
+	// These buffers hold parts of the current point.
+	encoded remotewrite.EncodedLabels
+	record  conversioncache.Record
+	names   []string
 }
 
-// convert decodes an export request and adds its samples, exemplars and metadata to r.
+// convert adds the samples, exemplars and metadata of an export request to r.
 func convert(
 	ctx context.Context, in distributor.Input, isJSON bool, s *settings, r *remotewrite.Request,
-) (summary, error) {
-	metrics, err := decode(in.Body, isJSON, r)
-	if err != nil {
-		return summary{}, err
-	}
-	sent := metrics.DataPointCount()
-	if err := r.Charge(sent * pointBytes); err != nil {
-		return summary{}, err
-	}
-	r.MergeAdvice = collisionAdvice
-	collisions, err := collision.NewChecker(in, r, sent)
-	if err != nil {
-		return summary{}, err
-	}
-
-	// After an error of the appender, the converter continues with the next metric until ctx ends.
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	c := &conversion{
-		request: r, settings: s, collisions: collisions, fail: cancel,
-		points: make([]point, 0, sent), infos: map[infoKey]bool{}, families: map[family]bool{},
-	}
-	f := filter{request: r, settings: s, latest: pcommon.NewTimestampFromTime(time.UnixMilli(in.MaxTime+1)) - 1}
-	converter := prometheusremotewrite.NewPrometheusConverter(c)
-
-	// Each resource is converted separately, because the number of its target_info samples is unknown.
-	single := pmetric.NewMetrics()
-	resource := single.ResourceMetrics().AppendEmpty()
-	for _, rm := range metrics.ResourceMetrics().All() {
-		rm.MoveTo(resource)
-		if err := c.prepare(resource, &f); err != nil {
+) (_ summary, err error) {
+	body := in.Body
+	if isJSON {
+		t := newTranscoder(r)
+		defer t.release()
+		if body, err = t.transcode(body); err != nil {
 			return summary{}, err
 		}
-		if int(c.current) == len(c.points) {
-			continue
-		}
-
-		// The annotations report conditions that lose no data, such as attributes that share a label.
-		_, err = converter.FromMetrics(ctx, single, s.Settings)
-		switch {
-		case ctx.Err() != nil:
-			return summary{}, context.Cause(ctx)
-		case err != nil: // The filter prevents all known errors. The number of skipped points would be unknown.
-			return summary{}, errkind.New(errkind.Invalid, "convert OTLP request: %.500s", err.Error())
-		case int(c.current) != len(c.points):
-			return summary{}, errkind.New(errkind.Invalid, "convert OTLP request: the converter skipped data points")
-		}
 	}
-	c.skipped += sent - len(c.points)
+
+	r.MergeAdvice = collisionAdvice
+	c := &conversion{
+		request: r, settings: s, infos: map[infoKey]bool{}, families: map[family]bool{},
+		filter: filter{request: r, settings: s, latest: pcommon.NewTimestampFromTime(time.UnixMilli(in.MaxTime+1)) - 1},
+	}
+	c.scan = newScan(in.Cache, &c.filter)
+	defer c.scan.release()
+	if err := c.scan.run(body, s.epoch); err != nil {
+		return summary{}, err
+	}
+	if body, err = c.scan.uncached(body); err != nil {
+		return summary{}, err
+	}
+	decoded, err := decode(body, r)
+	if err != nil {
+		return summary{}, err
+	}
+
+	uncached := decoded.DataPointCount()
+	if err := r.Charge(uncached * pointBytes); err != nil {
+		return summary{}, err
+	}
+	sent := uncached + c.scan.hits
+	if c.collisions, err = collision.NewChecker(in, r, sent); err != nil {
+		return summary{}, err
+	}
+	defer c.collisions.Release()
+	c.points = make([]point, 0, uncached)
+	c.pointOf = make([]int32, 0, uncached+len(c.scan.reader.values)+len(c.scan.resources))
+
+	if err := c.addResources(ctx, decoded.ResourceMetrics()); err != nil {
+		return summary{}, err
+	}
+	c.skipped += sent - int(c.accepted)
 	return c.summary, nil
 }
 
-// prepare makes a resource ready for the converter, and lists its valid points.
-func (c *conversion) prepare(rm pmetric.ResourceMetrics, f *filter) error {
-	attributes := rm.Resource().Attributes()
-	_, identified := attributes.Get(instanceAttribute)
-	c.anonymous = c.anonymous || !identified
-	c.targetInfo = labels.EmptyLabels()
+// addResources adds the resources of the request in their order.
+func (c *conversion) addResources(ctx context.Context, decoded pmetric.ResourceMetricsSlice) error {
+	next := 0
+	for i := range max(len(c.scan.resources), decoded.Len()) {
+		var scanned scannedResource
+		if len(c.scan.resources) > 0 {
+			scanned = c.scan.resources[i]
+		}
+		c.target, c.span = targetOf(scanned.record), timeSpan{}
 
-	identity := c.hashAttributes(attributes) // includes the attributes that are dropped
-	if err := c.trimResource(attributes); err != nil || !f.resource(rm) {
+		if scanned.cached {
+			c.warnAboutResource(c.target.shortened)
+		} else {
+			if err := c.addDecoded(ctx, decoded.At(next), &scanned); err != nil {
+				return err
+			}
+			next++
+		}
+		if err := c.finishResource(&scanned); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// finishResource adds the remaining cached points and target_info, and caches the resource.
+func (c *conversion) finishResource(scanned *scannedResource) error {
+	c.anonymous = c.anonymous || c.target.anonymous
+	if err := c.addCachedPoints(scanned.to); err != nil || c.span.isEmpty() {
 		return err
 	}
+	if scanned.encoded != nil && scanned.record == nil {
+		c.record = c.record[:0]
+		c.target.record(&c.record)
+		c.scan.cache.Put(scanned.key, c.record)
+	}
+	return c.addTargetInfo()
+}
+
+// addDecoded passes the decoded part of a resource through the filter and the converter.
+func (c *conversion) addDecoded(ctx context.Context, rm pmetric.ResourceMetrics, scanned *scannedResource) error {
+	c.filter.sources = c.filter.sources[:0]
+	for i := scanned.from; i < scanned.to; i++ {
+		if c.scan.points[i].record == nil {
+			c.filter.sources = append(c.filter.sources, int32(i))
+		}
+	}
+	if err := c.prepare(rm); err != nil || len(c.points) == 0 {
+		return err
+	}
+
+	if c.converter == nil {
+		c.converter = prometheusremotewrite.NewPrometheusConverter(c)
+	}
+	// After an error of the appender, the converter continues with the next metric until ctx ends.
+	ctx, c.fail = context.WithCancelCause(ctx)
+	defer c.fail(nil)
+
+	// Each resource is converted separately, because the number of its target_info samples is unknown.
+	single := pmetric.NewMetrics()
+	rm.MoveTo(single.ResourceMetrics().AppendEmpty())
+
+	// The annotations report conditions that lose no data, such as attributes that share a label.
+	_, err := c.converter.FromMetrics(ctx, single, c.settings.forConverter())
+	switch {
+	case ctx.Err() != nil:
+		return context.Cause(ctx)
+	case err != nil: // The filter prevents all known errors. The number of skipped points would be unknown.
+		return errkind.New(errkind.Invalid, "convert OTLP request: %.500s", err.Error())
+	case len(c.points) > 0:
+		return errkind.New(errkind.Invalid, "convert OTLP request: the converter skipped data points")
+	}
+	return nil
+}
+
+// prepare makes a resource ready for the converter, and lists its valid points.
+func (c *conversion) prepare(rm pmetric.ResourceMetrics) error {
+	attributes := rm.Resource().Attributes()
+	_, identified := attributes.Get(instanceAttribute)
+	c.target.anonymous = !identified
+
+	identity := c.hashAttributes(attributes) // includes the attributes that are dropped
+	if err := c.trimResource(attributes); err != nil {
+		return err
+	}
+	c.warnAboutResource(c.target.shortened)
+	if !c.filter.resource(rm) {
+		return nil
+	}
+
 	c.deriveInstance(attributes)
 	c.listPoints(rm, identity)
 	c.nameScopes(rm)
-	if err := c.exportTargetLabels(attributes, c.points[c.current:]); err != nil {
+	if err := c.exportTargetLabels(attributes, c.points); err != nil {
 		return err
 	}
-	if err := c.markDeltas(c.points[c.current:]); err != nil {
+	if err := c.markDeltas(c.points); err != nil {
 		return err
 	}
-	return c.promoteHALabels(attributes, c.points[c.current:])
+	return c.promoteHALabels(attributes, c.points)
 }
 
 // Append implements storage.AppenderV2. It fails only if the request needs too much memory.
-//
-// It keeps the start timestamp even if the tenant does not store it, because ingesters use it to
-// detect series with several writers.
 func (c *conversion) Append(
 	_ storage.SeriesRef, lset labels.Labels, start, t int64, v float64, h *histogram.Histogram,
 	fh *histogram.FloatHistogram, opts storage.AOptions,
 ) (_ storage.SeriesRef, err error) {
-	s := remotewrite.Sample{Labels: lset, ST: start, T: t, V: v, H: h, FH: fh, Exemplars: opts.Exemplars}
-	if int(c.current) < len(c.points) {
-		err = c.addPointSample(&s)
-	} else {
-		err = c.addTargetInfo(&s)
-	}
-	if err == nil {
-		err = c.addFamily(family{opts.MetricFamilyName, opts.Metadata})
-	}
-	if err != nil {
-		c.fail(err)
+	f := family{opts.MetricFamilyName, opts.Metadata}
+	switch {
+	case len(c.points) > 0:
+		s := remotewrite.Sample{Labels: lset, ST: start, T: t, V: v, H: h, FH: fh, Exemplars: opts.Exemplars}
+		if err = c.addConverted(&s, f); err != nil {
+			c.fail(err)
+		}
+	case len(c.target.info) == 0: // addTargetInfo adds the samples.
+		c.target.info.Set(c.fitTargetInfo(lset))
+		c.target.family = f
 	}
 	return 0, err
 }
@@ -197,54 +271,67 @@ func (*conversion) Commit() error { return nil }
 // Rollback implements storage.AppenderV2. The converter does not call it.
 func (*conversion) Rollback() error { return nil }
 
-func (c *conversion) addPointSample(s *remotewrite.Sample) error {
-	number, p := c.current, &c.points[c.current]
-	c.appended++
-	isLast := c.appended == p.samples
+// addConverted adds a sample of the converter, which belongs to c.points[0].
+func (c *conversion) addConverted(s *remotewrite.Sample, f family) error {
+	p := &c.points[0]
+	if p.appended == 0 {
+		p.stream += c.hashAttributes(p.attributes)
+		if err := c.addCachedPoints(int(p.source)); err != nil {
+			return err
+		}
+	}
+	c.encoded.Set(s.Labels)
+	if p.cacheable {
+		c.recordSample(p, c.encoded, f)
+	}
+
+	err := c.addPointSample(p, c.encoded, s)
+	if p.appended == p.samples {
+		c.points = c.points[1:]
+	}
+	if err != nil {
+		return err
+	}
+	return c.addFamily(f)
+}
+
+// addPointSample adds the next sample of p, which has the given labels.
+//
+// It keeps the start timestamp even if the tenant does not store it, because ingesters use it to
+// detect series with several writers.
+func (c *conversion) addPointSample(p *point, lset remotewrite.EncodedLabels, s *remotewrite.Sample) error {
+	number := c.accepted
+	p.appended++
+	isLast := p.appended == p.samples
+	if isLast {
+		c.accepted++
+		c.span.include(p.end)
+	}
 	if p.isDelta && !c.settings.storesStartTimestamps { // Several writers of deltas are not a fault.
 		s.ST = 0
 	}
 
 	// The sum, the count and the last bucket or quantile cover all metric names of a point.
-	if !p.rejected && (c.appended <= 2 || isLast) {
-		identity := c.identify(number, s.T)
+	if !p.rejected && (p.appended <= 2 || isLast) {
+		identity := p.identify(number)
 		s.Origin = identity.Origin()
 		var err error
-		if p.rejected, err = c.collisions.Check(s.Labels, identity); err != nil {
+		if p.rejected, err = c.collisions.Check(lset, identity); err != nil {
 			return err
 		}
 		if p.rejected {
 			c.skipped++
-			for i := range int(c.appended) - 1 {
+			for i := range int(p.appended) - 1 {
 				c.pointOf[len(c.pointOf)-1-i] = noPoint
 			}
 		}
 	}
-	if isLast {
-		c.current, c.appended = number+1, 0
-	}
 
 	if p.rejected {
-		return c.collisions.Reject(s.Labels)
+		return c.collisions.Reject(lset)
 	}
 	c.pointOf = append(c.pointOf, number)
-	return c.request.AddSample(s)
-}
-
-// addTargetInfo adds a sample of target_info, unless an equal resource has already added it.
-func (c *conversion) addTargetInfo(s *remotewrite.Sample) error {
-	if c.targetInfo.IsEmpty() {
-		c.targetInfo = c.fitTargetInfo(s.Labels)
-		c.targetInfoHash = c.targetInfo.Hash()
-	}
-	key := infoKey{c.targetInfoHash, s.T}
-	if err := c.request.Charge(infoBytes); err != nil || c.infos[key] {
-		return err
-	}
-	c.infos[key] = true
-	c.pointOf = append(c.pointOf, noPoint)
-	s.Labels = c.targetInfo
-	return c.request.AddSample(s)
+	return c.request.AddEncoded(lset, s)
 }
 
 func (c *conversion) addFamily(f family) (err error) {

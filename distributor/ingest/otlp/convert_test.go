@@ -281,10 +281,16 @@ func TestEstimateCoversDecodedSize(t *testing.T) {
 		body, r := otlptest.Encode(t, metrics, isJSON), requesttest.New(1<<30)
 		runtime.GC() // The second collection empties the pool that holds the encoder's buffer.
 		before := heap()
-		decoded, err := decode(body, isJSON, &r.Request)
+		message := body
+		if isJSON {
+			var err error
+			message, err = newTranscoder(&r.Request).transcode(body)
+			require.NoError(t, err)
+		}
+		decoded, err := decode(message, &r.Request)
 		require.NoError(t, err)
 		used := heap() - before
-		runtime.KeepAlive([]any{decoded, body, metrics})
+		runtime.KeepAlive([]any{decoded, body, message, metrics})
 		t.Logf("JSON: %t, body: %d, decoded: %d, charged: %d", isJSON, len(body), used, r.Charged)
 		require.Less(t, used, r.Charged)
 		require.Less(t, r.Charged, 10*used, "the estimate must not reject ordinary requests")

@@ -45,13 +45,7 @@ var requestType = func() *protocost.Type {
 
 // decode decodes an export request. It first checks the nesting and charges the memory to r, because
 // pdata limits neither.
-func decode(body []byte, isJSON bool, r *remotewrite.Request) (_ pmetric.Metrics, err error) {
-	if isJSON {
-		if body, err = jsonToProtobuf(body, r); err != nil {
-			return pmetric.Metrics{}, err
-		}
-	}
-
+func decode(body []byte, r *remotewrite.Request) (pmetric.Metrics, error) {
 	meter := protocost.Meter{Charge: r.Charge}
 	if err := meter.Admit(body, requestType); errkind.Of(err) == errkind.Invalid {
 		return pmetric.Metrics{}, undecodable(err)

@@ -2,7 +2,6 @@ package otlp
 
 import (
 	"fmt"
-	"math"
 	"time"
 
 	"github.com/prometheus/common/model"
@@ -24,11 +23,6 @@ const (
 	// maxTextBytes limits these attributes together, and a metric's name and unit. It keeps each label
 	// far below the 16 MiB at which the labels package panics, even after JSON escaping.
 	maxTextBytes = 256 << 10
-	// maxTimeSpan limits the time between the data points of a resource. The converter writes a
-	// target_info sample for every 150 seconds of that time.
-	maxTimeSpan = 24 * time.Hour
-
-	millisecond = pcommon.Timestamp(time.Millisecond)
 )
 
 // problem explains why a data point is rejected. The zero problem means that the point is accepted.
@@ -56,12 +50,15 @@ type filter struct {
 	settings *settings
 	// latest is the latest accepted timestamp.
 	latest pcommon.Timestamp
+	// sources is empty, or has one element for each point of the current resource. The filter removes the
+	// element together with the point.
+	sources []int32
 }
 
 // resource filters the data points of one resource, and reports whether any point remains.
 func (f *filter) resource(rm pmetric.ResourceMetrics) bool {
 	common := f.checkAttributes(rm.Resource().Attributes(), "resource")
-	oldest, newest := pcommon.Timestamp(math.MaxUint64), pcommon.Timestamp(0)
+	var span timeSpan
 	f.removePoints(rm, func(m pmetric.Metric) func(dataPoint) problem {
 		shared, isDelta := f.checkMetric(m)
 		if common.reason != "" {
@@ -73,19 +70,19 @@ func (f *filter) resource(rm pmetric.ResourceMetrics) bool {
 			}
 			found := f.checkPoint(p, isDelta)
 			if found.reason == "" {
-				oldest, newest = min(oldest, p.Timestamp()), max(newest, p.Timestamp())
+				span.include(p.Timestamp())
 			}
 			return found
 		}
 	})
-	if newest <= oldest || newest-oldest <= pcommon.Timestamp(maxTimeSpan) {
-		return newest != 0
+	if !span.isTooLong() {
+		return !span.isEmpty()
 	}
 
 	tooOld := problem{ingesterapi.ReasonTooOld, "the point is more than a day older than the resource's newest point"}
 	f.removePoints(rm, func(pmetric.Metric) func(dataPoint) problem {
 		return func(p dataPoint) problem {
-			if newest-p.Timestamp() > pcommon.Timestamp(maxTimeSpan) {
+			if span.newest-p.Timestamp() > maxTimeSpan {
 				return tooOld
 			}
 			return problem{}
@@ -97,6 +94,8 @@ func (f *filter) resource(rm pmetric.ResourceMetrics) bool {
 // removePoints removes the data points that have a problem, and then the metrics and scopes without points.
 // checker returns the check for the points of a metric.
 func (f *filter) removePoints(rm pmetric.ResourceMetrics, checker func(pmetric.Metric) func(dataPoint) problem) {
+	unvisited := f.sources
+	f.sources = f.sources[:0]
 	rm.ScopeMetrics().RemoveIf(func(scope pmetric.ScopeMetrics) bool {
 		shared := f.checkScope(scope)
 		scope.Metrics().RemoveIf(func(m pmetric.Metric) bool {
@@ -109,6 +108,12 @@ func (f *filter) removePoints(rm pmetric.ResourceMetrics, checker func(pmetric.M
 				if found.reason != "" {
 					f.request.Reject(found.reason, 1, fmt.Sprintf("metric %.128q at %s: %s",
 						m.Name(), p.Timestamp().AsTime().Format(time.RFC3339), found.text))
+				}
+				if len(unvisited) > 0 {
+					if found.reason == "" {
+						f.sources = append(f.sources, unvisited[0])
+					}
+					unvisited = unvisited[1:]
 				}
 				return found.reason != ""
 			}
@@ -199,10 +204,8 @@ func (f *filter) checkPoint(p dataPoint, isDelta bool) problem {
 	case end > f.latest:
 		return problem{ingesterapi.ReasonTooFarInFuture, fmt.Sprintf("the latest timestamp that creation_grace_period "+
 			"allows is %s; %s", f.latest.AsTime().Format(time.RFC3339), tenant.RaiseHint)}
-	case isDelta && (start < millisecond || start/millisecond >= end/millisecond):
-		// Without a start timestamp before the timestamp, Prometheus would read a stored delta as cumulative.
-		// The fraction of a millisecond stays, because it distinguishes the point from others.
-		p.SetStartTimestamp((end/millisecond-1)*millisecond + start%millisecond)
+	case isDelta:
+		p.SetStartTimestamp(deltaStart(start, end))
 	}
 
 	switch p := p.(type) {

@@ -1,7 +1,9 @@
 // Package otlp receives metrics by the OpenTelemetry protocol, over HTTP and gRPC.
 //
-// A request is checked and decoded (decode.go, json.go), its unusable data points are removed
-// (filter.go), and Prometheus' converter turns the other points into a write request (convert.go).
+// JSON is first transcoded to protobuf (json.go). A scan finds the data points whose labels are cached
+// (scan.go), and reads their values (values.go). The other points are checked and decoded (decode.go),
+// filtered (filter.go), and passed to Prometheus' converter (convert.go), whose labels are then cached (cached.go).
+//
 // Names and labels are therefore those of Prometheus, plus the labels that keep streams apart
 // (identity.go). Streams that still merge are reported by package collision. See
 // https://opentelemetry.io/docs/specs/otlp/ for the protocol.
@@ -146,6 +148,9 @@ func newStatus(httpStatus int, message string) *status.Status {
 
 // mediaType returns the request's content type without parameters, or "" if it is invalid.
 func mediaType(req *http.Request) string {
-	media, _, _ := mime.ParseMediaType(req.Header.Get("Content-Type"))
+	media := req.Header.Get("Content-Type")
+	if media != protobufType && media != jsonType {
+		media, _, _ = mime.ParseMediaType(media)
+	}
 	return media
 }

@@ -2,132 +2,259 @@ package otlp
 
 import (
 	"bytes"
-	"cmp"
-	"encoding/base64"
-	"encoding/hex"
+	"errors"
 	"fmt"
+	"io"
+	"sync"
 
-	metricspb "go.opentelemetry.io/proto/otlp/metrics/v1"
-	"google.golang.org/protobuf/encoding/protojson"
-	"google.golang.org/protobuf/proto"
+	"github.com/go-json-experiment/json/jsontext"
+	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/duramendb/duramen/distributor/ingest/protocost"
 	"github.com/duramendb/duramen/distributor/ingest/remotewrite"
-	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// maxJSONDepth allows as many messages as protobuf does. A JSON list adds a level to each message.
-const maxJSONDepth = 2 * protocost.MaxDepth
+// outputGrowth is the memory of the output buffer, as a multiple of its length.
+const outputGrowth = 2
 
-// jsonToProtobuf converts an export request from JSON to protobuf, and charges the memory to r.
+// transcoder converts an export request from JSON to protobuf, token by token. It follows the rules of protojson,
+// ignores unknown fields, and reads IDs as hexadecimal.
 //
 // The JSON decoder of pdata is not used, because no scan can predict its memory. After a value of the
 // wrong type, it continues at the next byte, even inside a string.
-func jsonToProtobuf(body []byte, r *remotewrite.Request) ([]byte, error) {
-	cost, err := estimateJSON(body)
-	if err != nil {
-		return nil, undecodable(err)
-	}
-	if err := r.Charge(cost); err != nil {
-		return nil, err
-	}
+type transcoder struct {
+	request  *remotewrite.Request
+	body     []byte
+	input    bytes.Buffer // holds body; the decoder reads a Buffer without a copy
+	charged  int          // the length of out at the last charge
+	limitErr error        // the error of a failed charge
+	objects  int
+	ignored  int // number of timestamps in unknown fields
 
-	var request metricspb.MetricsData // This message has the same fields as an export request.
-	if err := (protojson.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(body, &request); err != nil {
-		return nil, undecodable(err)
+	decoder  *jsontext.Decoder
+	out      []byte
+	unquoted []byte
+}
+
+var transcoders = sync.Pool{New: func() any { return &transcoder{decoder: new(jsontext.Decoder)} }}
+
+// newTranscoder returns a transcoder that charges its memory to r. The caller must call release.
+func newTranscoder(r *remotewrite.Request) *transcoder {
+	t, _ := transcoders.Get().(*transcoder)
+	t.request = r
+	return t
+}
+
+func (t *transcoder) release() {
+	*t = transcoder{decoder: t.decoder, out: t.out[:0], unquoted: t.unquoted}
+	t.decoder.Reset(&t.input)
+	if cap(t.out) <= maxPooledBytes {
+		transcoders.Put(t)
 	}
-	timestamps := 0 // of the decoded points and exemplars
-	for _, resource := range request.GetResourceMetrics() {
-		for _, scope := range resource.GetScopeMetrics() {
-			for _, m := range scope.GetMetrics() {
-				err = cmp.Or(err, decodeIDs(m.GetGauge().GetDataPoints()), decodeIDs(m.GetSum().GetDataPoints()),
-					decodeIDs(m.GetHistogram().GetDataPoints()), decodeIDs(m.GetExponentialHistogram().GetDataPoints()))
-				timestamps += countTimestamps(m.GetGauge().GetDataPoints()) +
-					countTimestamps(m.GetSum().GetDataPoints()) + countTimestamps(m.GetHistogram().GetDataPoints()) +
-					countTimestamps(m.GetExponentialHistogram().GetDataPoints()) + len(m.GetSummary().GetDataPoints())
-			}
+}
+
+// transcode returns body as protobuf. The result is valid until release.
+func (t *transcoder) transcode(body []byte) ([]byte, error) {
+	t.body, t.input = body, *bytes.NewBuffer(body)
+	t.decoder.Reset(&t.input, jsontext.AllowDuplicateNames(true)) // object finds the duplicates of known fields.
+
+	err := t.object(jsonRequest(), 1)
+	if err == nil {
+		if _, err = t.decoder.ReadToken(); errors.Is(err, io.EOF) {
+			err = nil
+		} else if err == nil {
+			err = t.errorf("unexpected value after the request")
 		}
 	}
-	if err != nil {
+	switch {
+	case t.limitErr != nil:
+		return nil, t.limitErr
+	case errors.Is(err, io.EOF):
+		return nil, undecodable(io.ErrUnexpectedEOF)
+	case err != nil:
 		return nil, undecodable(err)
 	}
 
 	// The specification requires that unknown fields are ignored, even if they contain data.
-	if ignored := countKeys(body, `"timeUnixNano"`) + countKeys(body, `"time_unix_nano"`) - timestamps; ignored > 0 {
-		r.Warn(warningUnknownFields, func() string {
+	if t.ignored > 0 {
+		t.request.Warn(warningUnknownFields, func() string {
 			return fmt.Sprintf("%d data points or exemplars are in unknown fields; check the spelling of fields "+
-				"such as scopeMetrics and dataPoints", ignored)
+				"such as scopeMetrics and dataPoints", t.ignored)
 		})
 	}
-	return proto.Marshal(&request)
+	return t.out, nil
 }
 
-// exemplarHolder is a data point of any type except a summary.
-type exemplarHolder interface{ GetExemplars() []*metricspb.Exemplar }
+// object appends the fields of the next value, which must be an object.
+func (t *transcoder) object(m *jsonMessage, depth int) error {
+	if err := t.open('{', "an object"); err != nil {
+		return err
+	}
+	if depth > protocost.MaxDepth {
+		return t.errorf("JSON objects are nested more than %d levels deep", protocost.MaxDepth)
+	}
+	t.objects++
+	if err := protocost.CheckExpansion(int(t.decoder.InputOffset()), t.objects*messageBytes/2); err != nil {
+		return err
+	}
 
-// countTimestamps returns the number of points and of their exemplars with a timestamp. A point without
-// a timestamp is reported as rejected.
-func countTimestamps[P exemplarHolder](points []P) int {
-	n := len(points)
-	for _, p := range points {
-		for _, e := range p.GetExemplars() {
-			if e.GetTimeUnixNano() != 0 {
-				n++
-			}
+	var seen, oneofs uint64
+	for t.decoder.PeekKind() != '}' {
+		quoted, err := t.decoder.ReadValue()
+		if err != nil {
+			return err
+		}
+		name := t.unquote(quoted)
+		f := m.field(name)
+		switch {
+		case f == nil:
+			err = t.skip(name)
+		case seen&f.bit != 0:
+			return t.errorf("duplicate field %q", f.jsonName)
+		case t.decoder.PeekKind() == 'n':
+			seen |= f.bit
+			_, err = t.decoder.ReadToken()
+		case oneofs&f.oneof != 0:
+			return t.errorf("field %q is an alternative to a field that is already set", f.jsonName)
+		case f.isList:
+			seen |= f.bit
+			err = t.list(f, depth)
+		default:
+			seen, oneofs = seen|f.bit, oneofs|f.oneof
+			err = t.field(f, depth)
+		}
+		if err != nil {
+			return err
 		}
 	}
-	return n
+	_, err := t.decoder.ReadToken()
+	return err
+}
+
+// list appends the elements of the next value, which must be an array. It packs numbers.
+func (t *transcoder) list(f *jsonField, depth int) (err error) {
+	if err := t.open('[', "an array"); err != nil {
+		return err
+	}
+	packed, from := f.wireType != protowire.BytesType, 0
+	if packed {
+		t.out, from = beginField(t.out, f.number)
+	}
+	for t.decoder.PeekKind() != ']' {
+		if packed {
+			err = t.scalar(f)
+		} else {
+			err = t.field(f, depth)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if packed {
+		t.out = endField(t.out, from)
+	}
+	_, err = t.decoder.ReadToken()
+	return err
+}
+
+// field appends the next value with its tag.
+func (t *transcoder) field(f *jsonField, depth int) (err error) {
+	if f.wireType != protowire.BytesType {
+		t.out = protowire.AppendTag(t.out, f.number, f.wireType)
+		return t.scalar(f)
+	}
+
+	var from int
+	t.out, from = beginField(t.out, f.number)
+	if f.message != nil {
+		err = t.object(f.message, depth+1)
+	} else {
+		err = t.scalar(f)
+	}
+	if err != nil {
+		return err
+	}
+	t.out = endField(t.out, from)
+	return t.charge()
+}
+
+// scalar appends the next value without a tag or a length.
+func (t *transcoder) scalar(f *jsonField) error {
+	value, err := t.decoder.ReadValue()
+	if err != nil {
+		return err
+	}
+	if len(value) > protocost.MaxFieldBytes {
+		return t.errorf("a JSON value has more than %d bytes", protocost.MaxFieldBytes)
+	}
+
+	text, isString := []byte(value), value[0] == '"'
+	if isString {
+		text = t.unquote(value)
+	}
+	var ok bool
+	if t.out, ok = appendScalar(t.out, f, text, isString); !ok {
+		return t.errorf("invalid value for %s field %s: %.200s", f.kind, f.jsonName, []byte(value))
+	}
+	return t.charge()
+}
+
+// skip reads the value of an unknown field, and counts the data points and exemplars in it.
+func (t *transcoder) skip(name []byte) error {
+	const jsonName, protoName = "timeUnixNano", "time_unix_nano"
+	if string(name) == jsonName || string(name) == protoName {
+		t.ignored++
+	}
+	value, err := t.decoder.ReadValue()
+	if err != nil {
+		return err
+	}
+	t.ignored += countKeys(value, `"`+jsonName+`"`) + countKeys(value, `"`+protoName+`"`)
+	return t.charge()
+}
+
+// open reads the first token of an object or an array.
+func (t *transcoder) open(kind jsontext.Kind, description string) error {
+	token, err := t.decoder.ReadToken()
+	if err == nil && token.Kind() != kind {
+		return t.errorf("unexpected token %s; must be %s", token.Kind(), description)
+	}
+	return err
+}
+
+// unquote returns the text of a valid JSON string. The result is valid until the next call. An oversized string
+// keeps its escapes, because it can only be the name of an unknown field.
+func (t *transcoder) unquote(quoted []byte) []byte {
+	if bytes.IndexByte(quoted, '\\') < 0 || len(quoted) > protocost.MaxFieldBytes {
+		return quoted[1 : len(quoted)-1]
+	}
+	t.unquoted, _ = jsontext.AppendUnquote(t.unquoted[:0], quoted)
+	return t.unquoted
+}
+
+// charge charges the growth of the output. It always charges a byte, because a charge detects a cancellation.
+func (t *transcoder) charge() error {
+	t.limitErr = t.request.Charge(outputGrowth*(len(t.out)-t.charged) + 1)
+	t.charged = len(t.out)
+	return t.limitErr
+}
+
+// errorf returns an error about the token that was read last.
+func (t *transcoder) errorf(format string, args ...any) error {
+	read := t.body[:t.decoder.InputOffset()]
+	line, column := bytes.Count(read, []byte("\n"))+1, len(read)-1-bytes.LastIndexByte(read, '\n')
+	return fmt.Errorf("line %d, column %d: %s", line, column, fmt.Sprintf(format, args...))
 }
 
 // countKeys returns how often a quoted name is the key of an object in valid JSON.
-func countKeys(body []byte, name string) (n int) {
-	for rest := range bytes.SplitSeq(body, []byte(name)) {
-		if bytes.HasPrefix(bytes.TrimLeft(rest, " \t\r\n"), []byte(":")) {
+func countKeys(value []byte, name string) (n int) {
+	for {
+		_, rest, found := bytes.Cut(value, []byte(name))
+		if !found {
+			return n
+		}
+		if value = bytes.TrimLeft(rest, " \t\r\n"); bytes.HasPrefix(value, []byte(":")) {
 			n++
 		}
 	}
-	return n
-}
-
-// decodeIDs corrects the trace and span IDs of the exemplars. OTLP encodes them in hexadecimal, but
-// protojson has decoded that text as base64.
-func decodeIDs[P exemplarHolder](points []P) (err error) {
-	for _, p := range points {
-		for _, e := range p.GetExemplars() {
-			for _, id := range []*[]byte{&e.TraceId, &e.SpanId} {
-				if *id, err = hex.DecodeString(base64.StdEncoding.EncodeToString(*id)); err != nil {
-					return fmt.Errorf("trace or span ID of an exemplar: %w", err)
-				}
-			}
-		}
-	}
-	return nil
-}
-
-// estimateJSON returns the memory of a decoded JSON request. The decoder stops at the first syntax
-// error, so the estimate holds for invalid JSON too.
-func estimateJSON(body []byte) (int, error) {
-	cost, depth, inString := len(body), 0, false
-	for i, lastComma := 0, 0; i < len(body); i++ {
-		switch c := body[i]; {
-		case i-lastComma > protocost.MaxFieldBytes: // An error of the decoder holds several copies of a value.
-			return 0, errkind.New(errkind.Invalid, "a JSON value has more than %d bytes", protocost.MaxFieldBytes)
-		case c == '\\':
-			i++
-		case c == '"':
-			inString = !inString
-		case inString:
-		case c == '{' || c == '[':
-			cost += messageBytes / 2
-			if depth++; depth > maxJSONDepth {
-				return 0, errkind.New(errkind.Invalid, "JSON values are nested more than %d levels deep", maxJSONDepth)
-			}
-		case c == '}' || c == ']':
-			depth--
-		case c == ',':
-			cost += smallBytes / 2
-			lastComma = i
-		}
-	}
-	return cost, protocost.CheckExpansion(len(body), cost)
 }

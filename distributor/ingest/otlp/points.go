@@ -11,26 +11,27 @@ import (
 	"github.com/duramendb/duramen/protocol/ingesterapi"
 )
 
-// pointBytes is the memory of a point.
-const pointBytes = 48
+// pointBytes is the memory of a point and of its entry in filter.sources.
+const pointBytes = 64
 
-// point describes a data point that has passed the filter. Prometheus' converter does not report the
+// point describes a data point that has passed the filter, or is cached. Prometheus' converter does not report the
 // source of a sample, so the samples are assigned to the points by their order.
 type point struct {
-	attributes pcommon.Map
-	// owner is a hash of the identity of the resource, the scope and the metric.
-	owner uint64
-	// stream caches the hash of owner and the attributes. It is 0 before the first call of identify.
-	stream uint64
-	// instant is the value of collision.Point.Instant.
-	instant uint64
-	// samples is the number of samples that the converter creates.
-	samples  int32
-	isDelta  bool
-	rejected bool
+	attributes pcommon.Map // not set for a cached point
+	// stream is a hash of the identity of the resource, the scope and the metric. The hash of the attributes is
+	// added before the first sample, when they no longer change.
+	stream     uint64
+	start, end pcommon.Timestamp
+	// samples is the number of samples that the converter creates, and appended counts them.
+	samples, appended int32
+	// source is the index in scan.points, or 0 if the request was not scanned.
+	source           int32
+	isDelta, isGauge bool
+	cacheable        bool
+	rejected         bool
 }
 
-// listPoints appends the points of a resource to c.points, in the order of their conversion.
+// listPoints fills the empty c.points with the points of a resource, in the order of their conversion.
 func (c *conversion) listPoints(rm pmetric.ResourceMetrics, resourceHash uint64) {
 	for _, sm := range rm.ScopeMetrics().All() {
 		scope := sm.Scope()
@@ -52,12 +53,13 @@ func (c *conversion) listMetric(m pmetric.Metric, scopeHash uint64) {
 	isDelta := temporality == pmetric.AggregationTemporalityDelta
 	isGauge := m.Type() == pmetric.MetricTypeGauge
 	add := func(attributes pcommon.Map, start, end pcommon.Timestamp, n int) {
-		p := point{attributes: attributes, owner: owner, samples: int32(n), isDelta: isDelta}
-		switch { // A cumulative point with an equal value is redundant, and ingesters reject any other value.
-		case isDelta:
-			p.instant = ingesterapi.MixHashes(uint64(end-start), uint64(end%millisecond))
-		case isGauge:
-			p.instant = uint64(end % millisecond)
+		p := point{
+			attributes: attributes, stream: owner, start: start, end: end, samples: int32(n),
+			isDelta: isDelta, isGauge: isGauge,
+		}
+		if sources := c.filter.sources; len(sources) > 0 {
+			p.source = sources[len(c.points)]
+			p.cacheable = c.scan.points[p.source].hasKey && c.isCacheable(attributes)
 		}
 		c.points = append(c.points, p)
 	}
@@ -97,15 +99,15 @@ func (c *conversion) histogramSamples(p pmetric.HistogramDataPoint) int {
 	return n
 }
 
-// identify returns the identity of the point with the given number, whose samples have the timestamp t.
-func (c *conversion) identify(number int32, t int64) collision.Point {
-	p := &c.points[number]
-	if p.stream == 0 {
-		p.stream = p.owner + c.hashAttributes(p.attributes)
-	}
-	identity := collision.Point{T: t, Stream: p.stream, Instant: p.instant}
-	if p.isDelta { // Two equal deltas in one request count twice.
-		identity.Occurrence = uint64(number)
+// identify returns the identity of p, which has the given number in its request.
+func (p *point) identify(number int32) collision.Point {
+	identity := collision.Point{T: millis(p.end), Stream: p.stream}
+	switch { // A cumulative point with an equal value is redundant, and ingesters reject any other value.
+	case p.isDelta:
+		identity.Instant = ingesterapi.MixHashes(uint64(p.end-p.start), uint64(p.end%millisecond))
+		identity.Occurrence = uint64(number) // Two equal deltas in one request count twice.
+	case p.isGauge:
+		identity.Instant = uint64(p.end % millisecond)
 	}
 	return identity
 }

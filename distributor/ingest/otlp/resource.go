@@ -10,8 +10,6 @@ import (
 	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/model/labels"
 	"go.opentelemetry.io/collector/pdata/pcommon"
-
-	"github.com/duramendb/duramen/distributor"
 )
 
 const (
@@ -48,10 +46,10 @@ func (c *conversion) trimResource(attributes pcommon.Map) error {
 		}
 		digest := sha256.Sum256([]byte(text))
 		value.SetStr(fmt.Sprintf("%s...%x", strings.ToValidUTF8(text[:limit-digestSuffixBytes], ""), digest[:8]))
-		c.request.Warn(distributor.WarningResourceTooLarge, func() string {
-			return fmt.Sprintf("resource attribute %.128q has %d bytes and was shortened, limit "+
+		if c.target.shortened == "" {
+			c.target.shortened = fmt.Sprintf("resource attribute %.128q has %d bytes and was shortened, limit "+
 				"max_label_value_length is %d; to omit it, set otlp_drop_resource_attributes", key, len(text), limit)
-		})
+		}
 	}
 	return nil
 }
@@ -75,10 +73,10 @@ func (c *conversion) fitTargetInfo(lset labels.Labels) labels.Labels {
 	remove := func(l labels.Label) {
 		builder.Del(l.Name)
 		count, bytes = count-1, bytes-size(l)
-		c.request.Warn(distributor.WarningResourceTooLarge, func() string {
-			return fmt.Sprintf("target_info lacks the label %.128q, which is not valid UTF-8 or exceeds a max_label_ "+
-				"limit; to choose the omitted attributes, set otlp_drop_resource_attributes", l.Name)
-		})
+		if c.target.omitted == "" {
+			c.target.omitted = fmt.Sprintf("target_info lacks the label %.128q, which is not valid UTF-8 or exceeds "+
+				"a max_label_ limit; to choose the omitted attributes, set otlp_drop_resource_attributes", l.Name)
+		}
 	}
 	required := []string{model.MetricNameLabel, model.JobLabel, model.InstanceLabel, s.clusterLabel, s.replicaLabel}
 	var optional []labels.Label
@@ -130,16 +128,22 @@ func (c *conversion) promoteHALabels(resource pcommon.Map, points []point) error
 	return nil
 }
 
-// findLabel returns the attribute that becomes the given label, or empty strings. To save CPU, it
-// translates only keys of the label's length.
+// findLabel returns the first attribute that becomes the given label, or empty strings.
 func (s *settings) findLabel(attributes pcommon.Map, label string) (key, value string) {
 	for key, value := range attributes.All() {
-		if len(key) != len(label) {
-			continue
-		}
-		if name, err := s.labelName(key); err == nil && name == label {
+		if s.becomes(key, label) {
 			return key, value.AsString()
 		}
 	}
 	return "", ""
+}
+
+// becomes reports whether the key of an attribute becomes the given label. To save CPU, it translates only keys of
+// the label's length.
+func (s *settings) becomes(key, label string) bool {
+	if len(key) != len(label) {
+		return false
+	}
+	name, err := s.labelName(key)
+	return err == nil && name == label
 }

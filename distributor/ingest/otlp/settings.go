@@ -15,6 +15,8 @@ import (
 type settings struct {
 	prometheusremotewrite.Settings
 
+	epoch                      uint64 // see tenant.Limits.Epoch
+	promotion                  config.OTLPConfig
 	storesStartTimestamps      bool
 	deriveInstance             bool
 	droppedAttributes          []string
@@ -28,13 +30,8 @@ func settingsOf(limits *tenant.Limits) *settings {
 	strategy := otlptranslator.TranslationStrategyOption(o.TranslationStrategy)
 	s := &settings{
 		Settings: prometheusremotewrite.Settings{
-			AddMetricSuffixes: strategy.ShouldAddSuffixes(),
-			AllowUTF8:         !strategy.ShouldEscape(),
-			PromoteResourceAttributes: prometheusremotewrite.NewPromoteResourceAttributes(config.OTLPConfig{
-				PromoteResourceAttributes:    o.PromoteResourceAttributes,
-				PromoteAllResourceAttributes: o.PromoteAllResourceAttributes,
-				IgnoreResourceAttributes:     o.IgnoreResourceAttributes,
-			}),
+			AddMetricSuffixes:                    strategy.ShouldAddSuffixes(),
+			AllowUTF8:                            !strategy.ShouldEscape(),
 			KeepIdentifyingResourceAttributes:    o.KeepIdentifyingResourceAttributes,
 			PromoteScopeMetadata:                 o.PromoteScopeMetadata,
 			ConvertHistogramsToNHCB:              o.ConvertHistogramsToNHCB,
@@ -42,6 +39,12 @@ func settingsOf(limits *tenant.Limits) *settings {
 			LabelNameUnderscoreSanitization:      o.LabelNameUnderscoreSanitization,
 			LabelNamePreserveMultipleUnderscores: o.LabelNamePreserveMultipleUnderscores,
 		},
+		promotion: config.OTLPConfig{
+			PromoteResourceAttributes:    o.PromoteResourceAttributes,
+			PromoteAllResourceAttributes: o.PromoteAllResourceAttributes,
+			IgnoreResourceAttributes:     o.IgnoreResourceAttributes,
+		},
+		epoch:                 limits.Epoch,
 		storesStartTimestamps: limits.StartTimestamps,
 		deriveInstance:        o.DeriveInstance,
 		droppedAttributes:     o.DropResourceAttributes,
@@ -52,6 +55,15 @@ func settingsOf(limits *tenant.Limits) *settings {
 	}
 	s.clusterLabel, s.replicaLabel = limits.HAClusterLabel, limits.HAReplicaLabel
 	return s
+}
+
+// forConverter returns the complete settings of Prometheus' converter. A request whose points are all cached does
+// not pay for the set of promoted attributes.
+func (s *settings) forConverter() prometheusremotewrite.Settings {
+	if s.PromoteResourceAttributes == nil {
+		s.PromoteResourceAttributes = prometheusremotewrite.NewPromoteResourceAttributes(s.promotion)
+	}
+	return s.Settings
 }
 
 // labelName translates the key of an attribute like the converter, but adds no prefix before an underscore.

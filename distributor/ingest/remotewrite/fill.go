@@ -2,9 +2,7 @@ package remotewrite
 
 import (
 	"cmp"
-	"encoding/binary"
 	"fmt"
-	"math/bits"
 
 	"github.com/prometheus/prometheus/model/exemplar"
 	"github.com/prometheus/prometheus/model/histogram"
@@ -17,19 +15,6 @@ import (
 
 // The functions in this file build a Request from data that does not arrive through remote write.
 // The Request gets the same layout as a decoded remote write 1.0 body.
-
-// AppendLabel appends one label to dst, encoded as a label field of a remote write 1.0 series or
-// exemplar. The distributor's series cache identifies a series by these bytes. Labels may be in any
-// order, but callers should always use the same order for a series.
-func AppendLabel[T string | []byte](dst []byte, name, value T) []byte {
-	size := 2 + lengthSize(name) + len(name) + lengthSize(value) + len(value)
-	dst = binary.AppendUvarint(append(dst, tagLabelOf1), uint64(size))
-	dst = append(binary.AppendUvarint(append(dst, 1<<3|wireBytes), uint64(len(name))), name...)
-	return append(binary.AppendUvarint(append(dst, 2<<3|wireBytes), uint64(len(value))), value...)
-}
-
-// lengthSize returns the size in bytes of the varint that encodes the length of s.
-func lengthSize[T string | []byte](s T) int { return (bits.Len(uint(len(s))|1) + 6) / 7 }
 
 // CopyToBuf appends b, which holds encoded labels or a string, to r.Buf and returns its position
 // there. It counts the bytes against the request's memory limit.
@@ -115,39 +100,39 @@ type Sample struct {
 // AddSample appends a series with one sample. The request takes ownership of the histogram, and
 // copies everything else.
 func (r *Request) AddSample(s *Sample) error {
+	r.scratch.Set(s.Labels)
+	return r.AddEncoded(r.scratch, s)
+}
+
+// AddEncoded is like AddSample, but uses the given labels instead of s.Labels.
+func (r *Request) AddEncoded(encoded EncodedLabels, s *Sample) error {
+	lset, err := CopyToBuf(r, []byte(encoded))
+	if err != nil {
+		return err
+	}
 	for _, e := range s.Exemplars {
 		if !e.HasTs {
 			e.Ts = s.T
 		}
-		lset, err := r.copyLabels(e.Labels)
+		r.scratch.Set(e.Labels)
+		span, err := CopyToBuf(r, []byte(r.scratch))
 		if err == nil {
-			err = r.AddExemplar(Exemplar{T: e.Ts, V: e.Value, Labels: lset})
+			err = r.AddExemplar(Exemplar{T: e.Ts, V: e.Value, Labels: span})
 		}
 		if err != nil {
 			return err
 		}
 	}
 
-	lset, err := r.copyLabels(s.Labels)
-	switch {
-	case err != nil:
-	case s.H != nil || s.FH != nil:
+	if s.H != nil || s.FH != nil {
 		err = r.AddHistogram(ingesterapi.Histogram{ST: s.ST, T: s.T, H: s.H, FH: s.FH, Origin: s.Origin})
-	default:
+	} else {
 		err = r.AddFloat(ingesterapi.Float{ST: s.ST, T: s.T, V: s.V, Origin: s.Origin})
 	}
 	if err != nil {
 		return err
 	}
 	return r.EndSeries(lset)
-}
-
-// copyLabels encodes lset at the end of r.Buf and returns its position there.
-func (r *Request) copyLabels(lset labels.Labels) (Span, error) {
-	b := r.scratch[:0]
-	lset.Range(func(l labels.Label) { b = AppendLabel(b, l.Name, l.Value) })
-	r.scratch = b
-	return CopyToBuf(r, b)
 }
 
 // Skipped counts the input that a converter has rejected for one reason.

@@ -110,8 +110,8 @@ type Request struct {
 
 	memory    Memory
 	remaining int
-	fields    int    // number of fields that were read since the last check for cancellation
-	scratch   []byte // reused by copyLabels
+	fields    int           // number of fields that were read since the last check for cancellation
+	scratch   EncodedLabels // reused by AddSample and AddEncoded
 }
 
 // Reset clears r and prepares it to decode the given request body. The "remaining" argument is the
