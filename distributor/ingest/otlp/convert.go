@@ -3,6 +3,7 @@ package otlp
 import (
 	"context"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/prometheus/prometheus/model/histogram"
@@ -25,6 +26,9 @@ const warningUnknownFields = "unknown_fields"
 
 const collisionAdvice = "give each sender its own " + instanceAttribute + ", or keep the difference with " +
 	"otlp_promote_resource_attributes or otlp_translation_strategy"
+
+// maxPooledEntries limits the maps that are reused, because each later request clears them.
+const maxPooledEntries = 512
 
 // noPoint marks a sample of target_info in summary.pointOf.
 const noPoint = -1
@@ -79,11 +83,10 @@ type conversion struct {
 	span   timeSpan // of the accepted points
 	points []point
 
-	infos map[infoKey]bool // the samples of target_info
-	// families holds the metadata that the request already has, and last is its latest entry. A
-	// collector repeats the metadata for each resource.
-	families map[family]bool
+	// last is the latest family. A collector repeats the metadata for each resource.
 	last     family
+	infos    map[infoKey]bool // the samples of target_info
+	families map[family]bool  // the metadata that the request already has
 
 	converter *prometheusremotewrite.PrometheusConverter // nil until a point needs it
 	fail      context.CancelCauseFunc                    // stops the converter
@@ -92,6 +95,30 @@ type conversion struct {
 	encoded remotewrite.EncodedLabels
 	record  conversioncache.Record
 	names   []string
+}
+
+var conversions = sync.Pool{New: func() any {
+	return &conversion{infos: map[infoKey]bool{}, families: map[family]bool{}}
+}}
+
+// newConversion returns an empty conversion. The caller must call release.
+func newConversion(in distributor.Input, s *settings, r *remotewrite.Request) *conversion {
+	c, _ := conversions.Get().(*conversion)
+	c.request, c.settings = r, s
+	c.filter = filter{request: r, settings: s, latest: pcommon.NewTimestampFromTime(time.UnixMilli(in.MaxTime+1)) - 1}
+	c.scan = newScan(in.Cache, &c.filter)
+	return c
+}
+
+// release clears c, and keeps only its maps for a later request.
+func (c *conversion) release() {
+	c.scan.release()
+	if len(c.infos)+len(c.families) <= maxPooledEntries {
+		clear(c.infos)
+		clear(c.families)
+		*c = conversion{infos: c.infos, families: c.families}
+		conversions.Put(c)
+	}
 }
 
 // convert adds the samples, exemplars and metadata of an export request to r.
@@ -108,12 +135,8 @@ func convert(
 	}
 
 	r.MergeAdvice = collisionAdvice
-	c := &conversion{
-		request: r, settings: s, infos: map[infoKey]bool{}, families: map[family]bool{},
-		filter: filter{request: r, settings: s, latest: pcommon.NewTimestampFromTime(time.UnixMilli(in.MaxTime+1)) - 1},
-	}
-	c.scan = newScan(in.Cache, &c.filter)
-	defer c.scan.release()
+	c := newConversion(in, s, r)
+	defer c.release()
 	if err := c.scan.run(body, s.epoch); err != nil {
 		return summary{}, err
 	}

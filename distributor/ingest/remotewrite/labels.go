@@ -13,8 +13,8 @@ import (
 func AppendLabel[T string | []byte](dst []byte, name, value T) []byte {
 	size := 2 + lengthSize(name) + len(name) + lengthSize(value) + len(value)
 	dst = binary.AppendUvarint(append(dst, tagLabelOf1), uint64(size))
-	dst = append(binary.AppendUvarint(append(dst, 1<<3|wireBytes), uint64(len(name))), name...)
-	return append(binary.AppendUvarint(append(dst, 2<<3|wireBytes), uint64(len(value))), value...)
+	dst = append(binary.AppendUvarint(append(dst, tagName), uint64(len(name))), name...)
+	return append(binary.AppendUvarint(append(dst, tagLabelValue), uint64(len(value))), value...)
 }
 
 // lengthSize returns the size in bytes of the varint that encodes the length of s.

@@ -22,8 +22,10 @@ var (
 
 // Tags (field number<<3 | wire type) of the fields that make up most of a request.
 const (
-	tagLabelOf1  = 1<<3 | wireBytes // TimeSeries.labels
-	tagSampleOf1 = 2<<3 | wireBytes // TimeSeries.samples
+	tagLabelOf1   = 1<<3 | wireBytes // TimeSeries.labels
+	tagSampleOf1  = 2<<3 | wireBytes // TimeSeries.samples
+	tagName       = 1<<3 | wireBytes // Label.name
+	tagLabelValue = 2<<3 | wireBytes // Label.value
 )
 
 // Decode1 decodes a remote write 1.0 request body into r. The caller must first pass the body to
@@ -164,6 +166,14 @@ func AppendLabels1(dst []labels.Label, r *Request, s Span) ([]labels.Label, erro
 		if len(dst) >= maxLabels {
 			return dst, ErrTooManyLabels
 		}
+		if l, next := shortLabel(b, i); next > 0 {
+			if err := r.countField(); err != nil {
+				return dst, err
+			}
+			dst, i = append(dst, l), next
+			continue
+		}
+
 		label, next, err := r.readField(b, i, seriesTypes1)
 		if err != nil {
 			return dst, err
@@ -184,6 +194,25 @@ func AppendLabels1(dst []labels.Label, r *Request, s Span) ([]labels.Label, erro
 		dst = append(dst, l)
 	}
 	return dst, nil
+}
+
+// shortLabel parses the label field at b[i] if it is a name followed by a value, and all its lengths have one byte.
+// Almost all labels have this form. next is the index after the field, or 0 for any other form.
+func shortLabel(b []byte, i int) (_ labels.Label, next int) {
+	const header, maxLength = 2, 0x7f // A header is a tag and a length.
+	if len(b)-i < 3*header || b[i] != tagLabelOf1 || b[i+1] > maxLength || b[i+header] != tagName {
+		return labels.Label{}, 0
+	}
+	name := i + 2*header
+	value := name + int(b[name-1]) + header
+	next = i + header + int(b[i+1])
+	if next > len(b) || value > next || b[value-header] != tagLabelValue || int(b[value-1]) != next-value {
+		return labels.Label{}, 0
+	}
+	return labels.Label{
+		Name:  view(b, Span{uint32(name), uint32(value - header)}),
+		Value: view(b, Span{uint32(value), uint32(next)}),
+	}, next
 }
 
 // view returns the byte range s of b as a string without copying. The string is valid as long as b
