@@ -121,12 +121,17 @@ func (h Handle) GetAll(lookups []Lookup) {
 //
 //go:noinline
 func (h Handle) getCurrent(lookups []Lookup) (loaded uint64) {
+	var needed [shards]bool
+	for i := range lookups {
+		needed[lookups[i].Key.shard()] = true
+	}
 	var tables [shards]*generation
 	for i := range h.cache.shards {
-		s := &h.cache.shards[i]
-		s.mu.RLock()
-		if len(s.current.slots) > 0 && !s.isDue(h.minute) {
-			tables[i] = &s.current
+		if s := &h.cache.shards[i]; needed[i] {
+			s.mu.RLock()
+			if len(s.current.slots) > 0 && !s.isDue(h.minute) {
+				tables[i] = &s.current
+			}
 		}
 	}
 
@@ -144,7 +149,9 @@ func (h Handle) getCurrent(lookups []Lookup) (loaded uint64) {
 	}
 
 	for i := range h.cache.shards {
-		h.cache.shards[i].mu.RUnlock()
+		if needed[i] {
+			h.cache.shards[i].mu.RUnlock()
+		}
 	}
 	return loaded
 }

@@ -1,6 +1,7 @@
 package conversioncache
 
 import (
+	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -77,4 +78,28 @@ func TestCacheLeavesAQuarterOfTheBudget(t *testing.T) {
 	h.Put(key, record)
 	record[0] = 1
 	require.Equal(t, make(Record, 1000), h.Get(key))
+}
+
+func TestConcurrentRequestsKeepTheAccountExact(t *testing.T) {
+	var c Cache
+	budget := tenantcache.NewBudget(1 << 20)
+	account := budget.NewAccount()
+	var requests sync.WaitGroup
+	for range 4 {
+		requests.Go(func() {
+			for minute := range uint32(100) {
+				h, lookups := c.Open(budget, account, minute), make([]Lookup, 100)
+				for i := range lookups {
+					lookups[i].Key = Key{}.WithNumber(uint64(i) + uint64(minute))
+				}
+				h.GetAll(lookups)
+				for _, l := range lookups {
+					h.Put(l.Key, Record("record"))
+				}
+			}
+		})
+	}
+	requests.Wait()
+	c.Clear(account)
+	require.Zero(t, account.Used())
 }

@@ -229,8 +229,10 @@ func seeds1() (out [][]byte) {
 		return append([]byte{0x0a, byte(len(b))}, b...)
 	}
 	return append(out,
-		inSeries(label, sample, label, sample, label),                              // scattered labels
-		inSeries(sample, label),                                                    // samples first
+		inSeries(label, sample, label, sample, label),                               // scattered labels
+		inSeries([]byte{0x0a, 9, 0x0a, 1, 'a', 0x12, 1, 'b', 0x12, 1, 'c'}, sample), // repeated label value
+		inSeries([]byte{0x0a, 6, 0x0a, 1, 'a', 0x0a, 1, 'b'}, sample),               // repeated label name
+		inSeries(sample, label), // samples first
 		inSeries([]byte{0x8a, 0x00, 6, 0x0a, 1, 'a', 0x12, 1, 'b'}, label, sample), // overlong tag
 		inSeries(label, []byte{0x4a, 1, 0}, label,
 			sample), // unknown field between
