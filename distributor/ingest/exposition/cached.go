@@ -83,14 +83,14 @@ func (c *seriesCache) lookup(s *Sample) {
 	}
 }
 
-// replaceCachedLines replaces the plain lines of c.text whose series are cached with placeholders. It reports
-// whether there were any.
-func (c *seriesCache) replaceCachedLines(r *remotewrite.Request) (replaced bool, _ error) {
+// replaceCachedLines replaces the plain lines of c.text whose series are cached with placeholders. The errors of
+// the parser stay the same, because they quote only the invalid line.
+func (c *seriesCache) replaceCachedLines(r *remotewrite.Request) error {
 	if !c.Enabled() {
-		return false, nil
+		return nil
 	}
 	if err := c.listPlainLines(r); err != nil {
-		return false, err
+		return err
 	}
 	c.GetAll(c.lookups)
 
@@ -101,7 +101,7 @@ func (c *seriesCache) replaceCachedLines(r *remotewrite.Request) (replaced bool,
 		}
 	}
 	c.text = append(out, c.text[copied:]...)
-	return copied > 0, nil
+	return nil
 }
 
 // listPlainLines fills c.lines and the keys of c.lookups.

@@ -83,8 +83,7 @@ func TestCachedLinesSkipTheParser(t *testing.T) {
 	describeImport("", "", known, cache.Handle)
 
 	cache.buffers = &buffers{text: []byte(known + "b 1\n")}
-	_, err := cache.replaceCachedLines(&requesttest.New(1 << 20).Request)
-	require.NoError(t, err)
+	require.NoError(t, cache.replaceCachedLines(&requesttest.New(1<<20).Request))
 	require.Equal(t, "#\n# TYPE h histogram\n#\nb 1\n", string(cache.text))
 }
 

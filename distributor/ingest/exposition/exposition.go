@@ -5,9 +5,7 @@ package exposition
 
 import (
 	"bytes"
-	"cmp"
 	"errors"
-	"fmt"
 	"io"
 	"mime"
 
@@ -99,21 +97,11 @@ func parseBody(
 		return parse(p, r, cache, withTimeText(cache.text, visit))
 	}
 
-	hasPlaceholders, err := cache.replaceCachedLines(r)
-	if err != nil {
+	if err := cache.replaceCachedLines(r); err != nil {
 		return err
 	}
-	err = parse(textparse.NewPromParser(cache.text, labels.NewSymbolTable(), false), r, cache, visit)
-	if _, ok := errors.AsType[syntaxError](err); ok && hasPlaceholders { // The error may quote a placeholder.
-		return cmp.Or(Parse(body, contentType, r, func(*Sample) error { return nil }), err)
-	}
-	return err
+	return parse(textparse.NewPromParser(cache.text, labels.NewSymbolTable(), false), r, cache, visit)
 }
-
-// syntaxError is an error of Prometheus' parsers.
-type syntaxError struct{ error }
-
-func (e syntaxError) Error() string { return fmt.Sprintf("%.500s", e.error.Error()) }
 
 // withTimeText returns a visitor that sets Sample.timeText and then calls visit. The parser does not return that
 // text, but each line of OpenMetrics is either one sample or starts with "#".
@@ -252,7 +240,7 @@ func parse(p textparse.Parser, r *remotewrite.Request, cache *seriesCache, visit
 			return declared.addUsed(r)
 		}
 		if err != nil {
-			return errkind.New(errkind.Invalid, "parse request body: %w", syntaxError{err})
+			return errkind.New(errkind.Invalid, "parse request body: %.500s", err.Error())
 		}
 
 		if err := r.Charge(costStep); err != nil {

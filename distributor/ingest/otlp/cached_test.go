@@ -82,6 +82,9 @@ func TestFullCacheDoesNotChangeResults(t *testing.T) {
 func TestOnlyNewPointsMissTheCache(t *testing.T) {
 	for _, isJSON := range []bool{false, true} {
 		metrics, s := otlptest.Random(rand.New(rand.NewPCG(1, 0)), 0, now), defaults.settings()
+		e := otlptest.AddDelta(otlptest.AddResource(metrics), "d", now, now, 1).Exemplars().AppendEmpty()
+		e.SetIntValue(1)
+		require.NoError(t, e.FilteredAttributes().FromRaw(map[string]any{"a": "b", "c": 1, "d": true}))
 		encode := func() []byte {
 			body := otlptest.Encode(t, metrics, isJSON)
 			if isJSON {

@@ -106,31 +106,40 @@ func (r *exemplarReader) addID(name string, id []byte) int {
 	return len(name) + hex.EncodedLen(len(id))
 }
 
-// readAttribute appends an attribute to r.attributes. It returns false unless the attribute is a key followed by
-// a string, a boolean or an integer.
+// readAttribute appends an attribute to r.attributes. It returns false unless the attribute has one value, which
+// is a string, a boolean or an integer.
 func (r *exemplarReader) readAttribute(message []byte) bool {
+	var (
+		l        labels.Label
+		hasValue bool
+	)
 	fields := fieldReader{message: message}
-	if !fields.next() || !fields.is(keyField, protowire.BytesType) {
-		return false
-	}
-	l := labels.Label{Name: string(fields.value())}
-	if !fields.next() || !fields.is(valueField, protowire.BytesType) || fields.to < len(message) {
-		return false
-	}
-
-	value := fieldReader{message: fields.value()}
-	switch {
-	case !value.next() || value.to < len(value.message):
-		return false
-	case value.is(stringValueField, protowire.BytesType):
-		l.Value = string(value.value())
-	case value.is(boolValueField, protowire.VarintType):
-		l.Value = strconv.FormatBool(value.bits != 0)
-	case value.is(intValueField, protowire.VarintType):
-		l.Value = strconv.FormatInt(int64(value.bits), 10)
-	default:
-		return false
+	for fields.next() {
+		switch {
+		case fields.is(keyField, protowire.BytesType):
+			l.Name = string(fields.value())
+		case fields.is(valueField, protowire.BytesType) && !hasValue:
+			if l.Value, hasValue = valueText(fields.value()); !hasValue {
+				return false
+			}
+		default:
+			return false
+		}
 	}
 	r.attributes = append(r.attributes, l)
-	return true
+	return hasValue && !fields.failed
+}
+
+// valueText returns the text of a value that is a string, a boolean or an integer.
+func valueText(message []byte) (text string, ok bool) {
+	switch fields := (fieldReader{message: message}); {
+	case !fields.next() || fields.to < len(message):
+	case fields.is(stringValueField, protowire.BytesType):
+		return string(fields.value()), true
+	case fields.is(boolValueField, protowire.VarintType):
+		return strconv.FormatBool(fields.bits != 0), true
+	case fields.is(intValueField, protowire.VarintType):
+		return strconv.FormatInt(int64(fields.bits), 10), true
+	}
+	return "", false
 }
