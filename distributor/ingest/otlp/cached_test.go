@@ -43,7 +43,7 @@ func requireSameWithCache(t *testing.T, body []byte, s *settings, cache conversi
 }
 
 // countHits returns the number of points of a request that would not reach the converter.
-func countHits(t *testing.T, body []byte, s *settings, cache conversioncache.Handle) int {
+func countHits(t testing.TB, body []byte, s *settings, cache conversioncache.Handle) int {
 	t.Helper()
 	scan := newScan(cache, &filter{request: &requesttest.New(64 << 20).Request, settings: s, latest: math.MaxInt64})
 	defer scan.release()

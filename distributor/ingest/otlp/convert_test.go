@@ -19,9 +19,12 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/duramendb/duramen/distributor"
+	"github.com/duramendb/duramen/distributor/ingest/conversioncache"
+	"github.com/duramendb/duramen/distributor/ingest/ingesttest"
 	"github.com/duramendb/duramen/distributor/ingest/protocost"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/cputime"
 	"github.com/duramendb/duramen/test/otlptest"
 	"github.com/duramendb/duramen/test/requesttest"
 	"github.com/duramendb/duramen/test/testseed"
@@ -366,8 +369,27 @@ func BenchmarkConvert(b *testing.B) {
 		}
 	}
 	body := otlptest.Encode(b, metrics, false)
-	for b.Loop() {
-		_, err := convertBody(body, false, defaults)
-		require.NoError(b, err)
+	for _, c := range []struct {
+		name  string
+		cache conversioncache.Handle
+	}{
+		{"no cache", conversioncache.Handle{}},
+		{"only misses", ingesttest.NewCache(0)},
+		{"few misses", ingesttest.NewCache(720 << 10)},
+		{"only hits", ingesttest.NewCache(1 << 30)},
+	} {
+		b.Run(c.name, func(b *testing.B) {
+			r, s := requesttest.New(1<<30), defaults.settings()
+			in := distributor.Input{Body: body, MaxTime: now.UnixMilli(), Cache: c.cache}
+			begin := cputime.Used()
+			for b.Loop() {
+				r.Reset(r.Buf[:0], 1<<30, r)
+				_, err := convert(b.Context(), in, false, s, &r.Request)
+				require.NoError(b, err)
+			}
+			points := metrics.DataPointCount()
+			b.ReportMetric(float64(cputime.Used()-begin)/float64(b.N*points), "cpu-ns/point")
+			b.ReportMetric(float64(countHits(b, body, s, c.cache))/float64(points), "hits/point")
+		})
 	}
 }
