@@ -15,6 +15,7 @@ import (
 
 	"github.com/duramendb/duramen/ingester/disk/recovery"
 	"github.com/duramendb/duramen/ingester/head/activeseries"
+	"github.com/duramendb/duramen/ingester/head/samplesums"
 	"github.com/duramendb/duramen/ingester/head/serieslimit"
 	"github.com/duramendb/duramen/ingester/head/tsdbmetrics"
 	"github.com/duramendb/duramen/ingester/origins"
@@ -46,7 +47,8 @@ type appender struct {
 	// compaction.
 	oooPending         atomic.Bool
 	storedCounts       storedCounts
-	streamFilesFailing atomic.Bool // see CheckStreamFiles
+	sums               *samplesums.Recorder // nil on a single node
+	streamFilesFailing atomic.Bool          // see CheckStreamFiles
 
 	// mu is held from AppenderV2 until Commit, and guards the fields below. With two concurrent
 	// TSDB appenders, Commit could drop samples that Append has accepted.
@@ -95,6 +97,7 @@ func (a *appender) open(ctx context.Context, inst *tsdbInstance, opened *recover
 	a.oooPending.Store(head.MaxOOOTime() != math.MinInt64)
 	a.writers = newWriterWatch(inst)
 	a.openOrigins()
+	a.openSums()
 
 	if a.counters, err = tsdbmetrics.New(opened.Registry); err != nil {
 		return err

@@ -263,7 +263,7 @@ func (p *pusher) appendOOO(pending []oooSample) (retry []oooSample, err error) {
 		ref, err := p.appendOOOSample(first)
 		if ref != 0 {
 			p.r.Refs[first.series] = uint64(ref)
-			p.queued = append(p.queued, first.sampleIndex)
+			p.enqueue(ref, first.sampleIndex)
 			p.highest = max(p.highest, t) // A sample that an earlier Commit dropped may be the newest sample.
 			retry = append(retry, same[1:]...)
 			continue

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"time"
 
 	"github.com/prometheus/prometheus/model/histogram"
 	"github.com/prometheus/prometheus/model/labels"
@@ -33,6 +34,7 @@ type pusher struct {
 	ctx      context.Context //nolint:containedctx // It is set only during a push.
 	b        *ingesterapi.Batch
 	r        *ingesterapi.PushResult
+	began    time.Time
 
 	tx     storage.AppenderV2 // open from the first sample until the commit, otherwise nil
 	seen   seenTable          // last timestamp of each series in the open appender
@@ -66,6 +68,7 @@ func (p *pusher) begin(ctx context.Context, b *ingesterapi.Batch, r *ingesterapi
 	p.ctx = ctx
 	p.b, p.r = b, r
 	now := p.appender.tenant.ing.now()
+	p.began = now
 	p.appender.limiter.Begin(now)
 	p.histograms.deferred, p.futureLimit = nil, now.Add(maxClockSkew).UnixMilli()
 	p.seen.reserve(len(b.Series))
@@ -130,6 +133,9 @@ func (p *pusher) openAppender() {
 		p.inOrderFrom = from
 	}
 	p.seen.clear()
+	if sums := p.appender.sums; sums != nil {
+		sums.Begin(p.began)
+	}
 	p.histograms.samples = p.histograms.samples[:0]
 	p.lowest, p.highest = math.MaxInt64, math.MinInt64
 	p.appendedBefore, p.wblFailuresBefore = p.appender.counters.Appended(), p.appender.counters.WBLFailures()
@@ -258,7 +264,7 @@ func (p *pusher) appendSample(ref storage.SeriesRef, lset labels.Labels, at samp
 		known = p.seen.find(newRef)
 	}
 	*known = seenEntry{ref: newRef, t: t, epoch: p.seen.epoch, stale: stale && !at.histogram}
-	p.queued = append(p.queued, at)
+	p.enqueue(newRef, at)
 	p.lowest, p.highest = min(p.lowest, t), max(p.highest, t)
 	return newRef, nil
 }
@@ -317,7 +323,11 @@ func (p *pusher) commit() error {
 
 	err := p.tx.Commit()
 	p.tx = nil
-	p.countCommit() // Even a failed Commit may have stored samples.
+	kept := int(a.counters.Appended() - p.appendedBefore) // Even a failed Commit may have stored samples.
+	if a.sums != nil {
+		a.sums.Commit(kept)
+	}
+	p.countCommit()
 	if err != nil {
 		return a.fail(fmt.Errorf("commit: %w", err))
 	}
@@ -329,8 +339,7 @@ func (p *pusher) commit() error {
 	a.lowestSinceCompaction = min(a.lowestSinceCompaction, p.lowest)
 	a.advance(p.highest)
 
-	kept := a.counters.Appended() - p.appendedBefore
-	if int(kept) != len(p.queued) {
+	if kept != len(p.queued) {
 		for _, at := range p.queued {
 			at.appended = true
 			p.ooo = append(p.ooo, at)

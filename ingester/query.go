@@ -65,7 +65,7 @@ func (rd *reader) ChunkQuerier(
 	}
 
 	current := inst.localState()
-	current.Stored = held.Stored
+	current.Stored, current.Life = held.Stored, inst.tsdbEpoch
 	read := inst.reads.add(ctx)
 	if inst.closing.Err() != nil { // The other reads may have been canceled before this one was added.
 		inst.interruptUsers()
@@ -94,6 +94,7 @@ func (rd *reader) Plan(ctx context.Context, tenantID string, pinned ingesterapi.
 ) {
 	inst, _, held, err := rd.planRead(ctx, tenantID, pinned, mint, maxt)
 	if inst != nil {
+		held.Sums = inst.appender.sumsBetween(mint, maxt)
 		inst.release()
 	}
 	return held, err
@@ -130,6 +131,7 @@ func (rd *reader) planRead(ctx context.Context, tenantID string, pinned ingester
 	held = inst.localState()
 	// The counts must be read before the querier is opened.
 	held.Stored = inst.appender.storedCounts.between(inst.tsdbEpoch, from, maxt)
+	held.Life = inst.tsdbEpoch
 	return inst, from, held, nil
 }
 

@@ -24,6 +24,7 @@ import (
 	"github.com/duramendb/duramen/bucket"
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/ingester/head/serieslimit"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/internal/wallclock"
 	"github.com/duramendb/duramen/protocol/ingesterapi"
@@ -147,7 +148,8 @@ type fixture struct {
 	pressure     atomic.Int64        // result of Options.Pressure
 	seriesBudget memory.SeriesBudget // Options.SeriesBudget for the next start
 	accounts     *memaccount.Accounts
-	counter      InventoryCounter // Options.InventoryCounter for the next start
+	counter      InventoryCounter    // Options.InventoryCounter for the next start
+	cluster      serieslimit.Cluster // Options.Cluster for the next start
 	log          slog.Handler
 	stop         func()
 }
@@ -201,6 +203,7 @@ func (f *fixture) start() {
 	opts.ClockCheck = f.clockCheck
 	opts.Pressure = func() memory.Pressure { return memory.Pressure(f.pressure.Load()) }
 	opts.SeriesBudget = f.seriesBudget
+	opts.Cluster = f.cluster
 	opts.Accounts, opts.InventoryCounter = f.accounts, f.counter
 	f.lossReports.Store(0)
 	replicated := f.replicated

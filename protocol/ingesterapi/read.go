@@ -58,6 +58,11 @@ type Coverage struct {
 	// Stored must therefore have an element whenever the range may include a sample that the pinned
 	// blocks lack, such as an old out-of-order sample.
 	Stored []CommitCounts
+	// Life is the CommitCounts.Life of the tenant's TSDB in a response to Plan or Select, or 0 if there is none.
+	Life uint64 `json:",omitempty"`
+	// Sums covers the requested time range. Only the response of a cluster member to Plan has it, and only if the
+	// tenant has a TSDB.
+	Sums *SampleSums `json:",omitempty"`
 }
 
 // CommitCounts lets a querier detect whether cached query results are still valid. It divides time
@@ -110,9 +115,9 @@ type Selection struct {
 	// Held is the ingester's coverage. It was read after the querier was opened, so it applies to
 	// all of Series.
 	Held Coverage
-	// Series yields each series once, sorted by labels. Chunks are sorted by time, do not overlap,
-	// and may contain samples outside the requested range. Err returns nil only if the response is
-	// complete.
+	// Series yields each series once, sorted by labels unless DigestRequest.AnyOrder is set. Chunks are
+	// sorted by time, do not overlap, and may contain samples outside the requested range. Err returns
+	// nil only if the response is complete.
 	Series storage.ChunkSeriesSet
 	Close  func()
 	// Digest covers the selected chunks. Unless the request omitted the series, Series has at least the

@@ -26,6 +26,7 @@ const (
 	flagReading = 1 << iota
 	flagStored  // Held.Stored is not nil.
 	flagDigest
+	flagSums
 	allFlags = 1<<iota - 1
 )
 
@@ -41,10 +42,13 @@ func (o *Opened) appendBinary(b []byte) []byte {
 	if o.Digest != nil {
 		flags |= flagDigest
 	}
+	if o.Held.Sums != nil {
+		flags |= flagSums
+	}
 
 	h := &o.Held
 	b = binary.AppendVarint(binary.AppendUvarint(append(b, flags), uint64(o.Sets)), h.Floor)
-	for _, v := range [...]uint64{h.DeletedVersion, h.NewestVersion, h.RecordEpoch, h.Generation, h.Departures} {
+	for _, v := range [...]uint64{h.DeletedVersion, h.NewestVersion, h.RecordEpoch, h.Generation, h.Departures, h.Life} {
 		b = binary.AppendUvarint(b, v)
 	}
 	if h.Stored != nil {
@@ -52,6 +56,9 @@ func (o *Opened) appendBinary(b []byte) []byte {
 	}
 	if o.Digest != nil {
 		b = appendDigest(b, o.Digest)
+	}
+	if h.Sums != nil {
+		b = appendSums(b, h.Sums)
 	}
 	return b
 }
@@ -63,13 +70,16 @@ func decodeOpened(data []byte) (Opened, error) {
 	o := Opened{Reading: flags&flagReading != 0, Sets: d.Number(math.MaxInt32)}
 	o.Held = ingesterapi.Coverage{
 		Floor: d.Varint(), DeletedVersion: d.Uvarint(), NewestVersion: d.Uvarint(), RecordEpoch: d.Uvarint(),
-		Generation: d.Uvarint(), Departures: d.Uvarint(),
+		Generation: d.Uvarint(), Departures: d.Uvarint(), Life: d.Uvarint(),
 	}
 	if flags&flagStored != 0 {
 		o.Held.Stored = decodeCommitCounts(&d)
 	}
 	if flags&flagDigest != 0 {
 		o.Digest = decodeDigest(&d)
+	}
+	if flags&flagSums != 0 {
+		o.Held.Sums = decodeSums(&d)
 	}
 	if d.More() {
 		d.Fail()
@@ -117,12 +127,33 @@ func decodeDigest(d *rpcframe.Decoder) *ingesterapi.Digest {
 	var digest ingesterapi.Digest
 	sent := ingesterapi.Partitions(d.Uvarint())
 	for i := range digest {
-		if !sent.Has(i) {
-			continue
-		}
-		if sum := d.Bytes(8); d.Err() == nil {
-			digest[i] = binary.LittleEndian.Uint64(sum)
+		if sent.Has(i) {
+			digest[i] = decodeSum(d)
 		}
 	}
 	return &digest
+}
+
+func appendSums(b []byte, sums *ingesterapi.SampleSums) []byte {
+	b = binary.AppendUvarint(binary.AppendVarint(b, sums.From), uint64(len(sums.Intervals)))
+	for _, i := range sums.Intervals {
+		b = binary.LittleEndian.AppendUint64(binary.AppendVarint(b, i.Interval), i.Sum)
+	}
+	return b
+}
+
+func decodeSums(d *rpcframe.Decoder) *ingesterapi.SampleSums {
+	sums := &ingesterapi.SampleSums{From: d.Varint()}
+	sums.Intervals = make([]ingesterapi.IntervalSum, d.Number(len(d.Rest())/8))
+	for i := range sums.Intervals {
+		sums.Intervals[i] = ingesterapi.IntervalSum{Interval: d.Varint(), Sum: decodeSum(d)}
+	}
+	return sums
+}
+
+func decodeSum(d *rpcframe.Decoder) uint64 {
+	if sum := d.Bytes(8); d.Err() == nil {
+		return binary.LittleEndian.Uint64(sum)
+	}
+	return 0
 }

@@ -42,6 +42,8 @@ func TestBinaryHeaderKeepsEveryField(t *testing.T) {
 func FuzzBinaryHeader(f *testing.F) {
 	stored := []ingesterapi.CommitCounts{{Life: 1, Counts: []uint32{2}}}
 	f.Add((&Opened{Held: ingesterapi.Coverage{Stored: stored}, Digest: &ingesterapi.Digest{3: 4}}).appendBinary(nil))
+	sums := &ingesterapi.SampleSums{From: 1, Intervals: []ingesterapi.IntervalSum{{Interval: 2, Sum: 3}}}
+	f.Add((&Opened{Held: ingesterapi.Coverage{Life: 1, Sums: sums}}).appendBinary(nil))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		if o, err := decodeOpened(data); err == nil {
 			again, err := decodeOpened(o.appendBinary(nil))
