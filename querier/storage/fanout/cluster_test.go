@@ -13,7 +13,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cespare/xxhash/v2"
 	"github.com/oklog/ulid/v2"
 	"github.com/prometheus/prometheus/model/exemplar"
 	"github.com/prometheus/prometheus/model/histogram"
@@ -149,6 +148,7 @@ type cluster struct {
 	newest         *manifest.Manifest
 	known          *manifest.Manifest
 	bucketDown     bool
+	reportsSums    bool       // without sums, all Selects read a quorum
 	shardSize      int        // size of the shard that receives writes, or 0 for all ingesters
 	late           int        // on average, one in this many samples is out of order
 	ringMu         sync.Mutex // guards seen during a ring state exchange
@@ -479,6 +479,7 @@ func (n *node) Plan(
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
 	held := n.held
+	held.Life, held.Sums = n.life(), n.sums()
 	held.Stored = []ingesterapi.CommitCounts{}
 	// Like an ingester, start at the cut or at the oldest sample that the pinned blocks lack.
 	from := view.Cut
@@ -486,9 +487,7 @@ func (n *node) Plan(
 		from = min(from, k.t)
 	}
 	if mint = max(mint, from); len(n.stored) > 0 && mint <= maxt {
-		s := ingesterapi.CommitCounts{
-			Life: xxhash.Sum64String(fmt.Sprint(n.m.ID, " ", n.m.Epoch)), From: ingesterapi.StoredInterval(mint),
-		}
+		s := ingesterapi.CommitCounts{Life: held.Life, From: ingesterapi.StoredInterval(mint)}
 		for i := s.From; i <= ingesterapi.StoredInterval(maxt); i++ {
 			s.Counts = append(s.Counts, n.stored[i])
 		}
@@ -586,9 +585,9 @@ func (n *node) openSeries(
 	if n.fault == breaks || n.fault == stalls {
 		set.breakAt = 1 + int(maxt&0xffff)%max(1, len(set.left)) // w.r may only be used by the test's goroutine
 	}
-	return ingesterapi.Selection{
-		Held: n.held, Series: set, Close: func() { set.closed = true }, Local: n.m.ID == "a0",
-	}
+	held := n.held
+	held.Life = n.life()
+	return ingesterapi.Selection{Held: held, Series: set, Close: func() { set.closed = true }, Local: n.m.ID == "a0"}
 }
 
 // chunked splits each series into chunks of at most n samples.

@@ -17,10 +17,11 @@ import (
 // A Select reads the series from the best zone, and only digests from the other zones of the quorum. In a
 // partition where all zones have the same digest, the other zones would add no sample to the result. A
 // second round reads the series of the remaining partitions from a quorum. The responses of both rounds
-// pass the same checks. See decision 0097.
+// pass the same checks. See docs/concepts/cluster-reads.md#digests.
 
 // These constants are the values of the "outcome" label of duramen_fanout_digest_reads_total.
 const (
+	digestProven      = "proven"
 	digestMatch       = "match"
 	digestMismatch    = "mismatch"
 	digestUnavailable = "unavailable"
@@ -48,7 +49,8 @@ func (s *session) openQuorum(
 
 	differing, occupied, outcome := compareDigests(got)
 	s.f.metrics.digests.WithLabelValues(outcome).Inc()
-	s.f.mismatches.record(selector, 2*bits.OnesCount64(uint64(differing)) <= bits.OnesCount64(uint64(occupied)))
+	useful := 2*bits.OnesCount64(uint64(differing)) <= bits.OnesCount64(uint64(occupied))
+	s.f.mismatches.record(selector, useful, digestPause)
 	if differing == 0 {
 		return nil
 	}
@@ -80,13 +82,10 @@ func (s *session) openQuorum(
 // digestKey returns a new key for the digests of a Select, or 0 if the Select should not use digests. With a key,
 // it also returns the result of selectorHash.
 func (s *session) digestKey(hints *storage.SelectHints, matchers []*labels.Matcher) (key, selector uint64) {
-	if !s.allowsDigests(hints) {
+	if !s.comparesZones(hints) {
 		return 0, 0
 	}
-	mint, maxt := s.mint, s.maxt
-	if hints != nil {
-		mint, maxt = hints.Start, hints.End
-	}
+	mint, maxt := s.timeRange(hints)
 	selector = selectorHash(s.tenantID, mint, maxt, matchers)
 	if s.digestSelects == maxDigestSelects || s.f.mismatches.paused(selector) {
 		s.f.metrics.digests.WithLabelValues(digestSkipped).Inc()
@@ -96,9 +95,9 @@ func (s *session) digestKey(hints *storage.SelectHints, matchers []*labels.Match
 	return rand.Uint64() | 1, selector //nolint:gosec // The generator is unpredictable, and the key is not a secret.
 }
 
-// allowsDigests reports whether digests can show that a Select has all samples.
-func (s *session) allowsDigests(hints *storage.SelectHints) bool {
-	// A digest covers neither series without chunks nor the choice of series under a limit.
+// comparesZones reports whether a proof or digests can show that a Select has all samples.
+func (s *session) comparesZones(hints *storage.SelectHints) bool {
+	// They cover neither series without chunks nor the choice of series under a limit.
 	if s.degraded || tiered.ListsSeries(hints) || hints != nil && hints.Limit > 0 {
 		return false
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"math"
 	"strconv"
 	"sync"
 	"testing"
@@ -160,8 +159,8 @@ func TestPauseAffectsOnlyItsSelector(t *testing.T) {
 	const hour = 3_600_000
 	var r recentMismatches
 	selector := selectorHash("a", 0, hour, named("m"))
-	r.record(selector, false)
-	r.record(selector, false)
+	r.record(selector, false, digestPause)
+	r.record(selector, false, digestPause)
 
 	require.True(t, r.paused(selectorHash("a", 60_000, hour+60_000, named("m"))), "a refresh moves the range")
 	require.False(t, r.paused(selectorHash("b", 0, hour, named("m"))))
@@ -369,9 +368,10 @@ func TestRulesAreExactOrFail(t *testing.T) {
 			w := newCluster(t, seed, replicas, replicas, 1+int(seed%2))
 			defer w.end()
 			for step := range 30 {
+				w.reportsSums = step%3 > 0
 				w.step()
 				if step%2 == 0 {
-					w.fanout.plans.add(tenantID, w.Ring().Epoch(), ingesterapi.Coverage{Floor: math.MinInt64})
+					w.fanout.plans.add(tenantID, w.Ring().Epoch(), w.completePlan())
 				}
 				at := time.Now().Add(-time.Duration(w.r.IntN(300)) * time.Minute).Truncate(time.Millisecond)
 				got, gaps, err := w.countByRule(at)

@@ -16,7 +16,6 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/protocol/incomplete"
-	"github.com/duramendb/duramen/protocol/ingesterapi"
 	"github.com/duramendb/duramen/querier/storage/tiered"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/tenant"
@@ -150,14 +149,16 @@ func (w *cluster) locate(k key) (out string) {
 // acknowledged samples.
 func TestQueriesAreExactOrFail(t *testing.T) {
 	const seeds = 28
-	var succeeded, failed, injected, empty int
+	var succeeded, failed, injected, empty, proven int
 	for seed := range testseed.Each(t, seeds) {
 		faketime.Test(t, func(t *testing.T) {
 			shapes := [][3]int{{3, 3, 1}, {3, 3, 2}, {3, 3, 3}, {3, 4, 1}, {1, 1, 3}, {1, 3, 1}, {5, 5, 1}}
 			shape := shapes[seed%uint64(len(shapes))]
 			w := newCluster(t, seed, shape[0], shape[1], shape[2])
 			defer w.end()
+			defer func() { proven += w.digestReads(digestProven) }()
 			for step := range 40 {
+				w.reportsSums = step%5 > 0
 				w.step()
 				if step%2 == 0 {
 					continue
@@ -173,7 +174,7 @@ func TestQueriesAreExactOrFail(t *testing.T) {
 				w.unplannedSessions, w.emptySessions = 0, 0
 				if step%4 == 3 {
 					// Pretend that all ingesters were complete a moment ago. A wrong plan may only cause a retry.
-					w.fanout.plans.add(tenantID, w.Ring().Epoch(), ingesterapi.Coverage{Floor: math.MinInt64})
+					w.fanout.plans.add(tenantID, w.Ring().Epoch(), w.completePlan())
 				}
 				got, err := w.query(mint, maxt, w.r.IntN(4) == 0)
 				if err != nil {
@@ -201,6 +202,7 @@ func TestQueriesAreExactOrFail(t *testing.T) {
 	require.Greater(t, succeeded, seeds, "too few queries succeeded for a meaningful test: %d failed", failed)
 	require.Greater(t, failed, seeds/10, "too few queries failed to exercise the error paths")
 	t.Logf("%d results used an injected plan, and %d needed no Select calls", injected, empty)
+	require.Positive(t, proven, "no query read only one zone")
 	require.Positive(t, injected, "no query used an injected plan")
 	require.Positive(t, empty, "no query returned samples without Select calls")
 }

@@ -1,5 +1,6 @@
 // Package fanout reads recent samples from the ingesters of a cluster. It chooses a quorum of
-// zones, queries the ingesters in those zones that hold the tenant, and merges the responses. If a
+// zones, queries the ingesters in those zones that hold the tenant, and merges the responses. It
+// reads series from only one zone if that zone is complete; see docs/concepts/cluster-reads.md. If a
 // zone fails or is slow, another zone is queried instead. If too few zones respond, the query fails.
 // It succeeds with a warning if it needs a zone that may have lost samples, or if no unavailable
 // ingester is known to hold the tenant.
@@ -33,6 +34,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/protocol/ingesterapi"
+	"github.com/duramendb/duramen/querier/storage/fanout/zoneproof"
 	"github.com/duramendb/duramen/querier/storage/tiered"
 	"github.com/duramendb/duramen/ring"
 )
@@ -173,9 +175,10 @@ func (f *Fanout) Close() error {
 // combineHeld merges the ingesters' reports of which data they still hold, so that a query knows
 // which data to read from the bucket instead. It also accounts for ingesters that have left the
 // ring, whose samples are now only in the bucket.
-func (f *Fanout) combineHeld(r *ring.Ring, replies []ingesterapi.Coverage) ingesterapi.Coverage {
+func (f *Fanout) combineHeld(r *ring.Ring, replies zoneproof.Round) ingesterapi.Coverage {
 	all := ingesterapi.Coverage{Floor: r.Floor(), Departures: r.Record().FloorEpoch}
-	for _, held := range replies {
+	for i := range replies {
+		held := &replies[i].Held
 		all.Floor = max(all.Floor, held.Floor)
 		all.DeletedVersion = max(all.DeletedVersion, held.DeletedVersion)
 		all.NewestVersion = max(all.NewestVersion, held.NewestVersion)
@@ -197,14 +200,15 @@ func (f *Fanout) ReplicaQuerier(
 ) (tiered.StableQuerier, ingesterapi.Coverage, error) {
 	choice.Caller = f.begin(ctx, choice.Caller, tenantID)
 	r := f.rings.Ring()
-	held, ok := f.plans.get(tenantID, r.Epoch())
+	plan, ok := f.plans.get(tenantID, r.Epoch())
 	if choice.Stable || !ok || mint < view.Cut {
 		return asQuerier(f.open(ctx, choice, tenantID, view, mint, maxt))
 	}
 	return &session{
 		f: f, tenantID: tenantID, view: view, mint: mint, maxt: maxt, ring: r,
 		caller: choice.Caller, shardSize: f.shardSize(tenantID), uncacheable: true,
-	}, f.combineHeld(r, []ingesterapi.Coverage{held}), nil
+		proof: proof{knownFrom: plan.knownFrom},
+	}, f.combineHeld(r, zoneproof.Round{{Held: plan.held}}), nil
 }
 
 // ChunkQuerier implements tiered.Recent. It is like ReplicaQuerier with the default choice.
@@ -238,18 +242,18 @@ func (f *Fanout) open(
 	}
 	shardSize := f.shardSize(tenantID)
 	for range maxPlans {
-		got, err := gatherWithRetry(ctx, f, request[ingesterapi.Coverage]{
+		got, err := gatherWithRetry(ctx, f, request[zoneproof.Response]{
 			op: "plan", tenantID: tenantID, lightweight: true, rotation: rotation, caller: choice.Caller,
 			preferred: choice.Zones, shardSize: shardSize,
-			absent: func(ctx context.Context, m member, held ingesterapi.Coverage) (ingesterapi.Coverage, error) {
-				return held, f.syncRing(ctx, m.entry, held)
+			absent: func(ctx context.Context, m member, held ingesterapi.Coverage) (zoneproof.Response, error) {
+				return m.planned(held), f.syncRing(ctx, m.entry, held)
 			},
-			call: func(ctx context.Context, m member) (ingesterapi.Coverage, error) {
+			call: func(ctx context.Context, m member) (zoneproof.Response, error) {
 				held, err := m.Plan(ctx, tenantID, view, mint, maxt)
 				if err == nil {
 					err = f.syncRing(ctx, m.entry, held)
 				}
-				return held, err
+				return m.planned(held), err
 			},
 		})
 		if err != nil {
@@ -257,7 +261,10 @@ func (f *Fanout) open(
 				fmt.Errorf("failed to select ingesters for the query: %w", err)
 		}
 
-		anyResponse := func(is func(ingesterapi.Coverage) bool) bool { return slices.ContainsFunc(got.responses, is) }
+		round := zoneproof.Round(got.responses)
+		anyResponse := func(is func(ingesterapi.Coverage) bool) bool {
+			return slices.ContainsFunc(round, func(r zoneproof.Response) bool { return is(r.Held) })
+		}
 		if anyResponse(func(h ingesterapi.Coverage) bool { return h.RecordEpoch > got.ring.Epoch() }) {
 			f.metrics.staleRings.Inc()
 			continue
@@ -265,10 +272,10 @@ func (f *Fanout) open(
 
 		uncounted := anyResponse(func(h ingesterapi.Coverage) bool { return h.Stored == nil })
 		contributes := anyResponse(func(h ingesterapi.Coverage) bool { return len(h.Stored) > 0 })
-		coverage := f.combineHeld(got.ring, got.responses)
+		coverage := f.combineHeld(got.ring, round)
 		warns := got.degraded || len(got.warnings(mint, maxt)) > 0
 		if !warns {
-			f.plans.add(tenantID, got.ring.Epoch(), coverage)
+			f.plans.add(tenantID, got.ring.Epoch(), recentPlan{coverage, round.KnownFrom()})
 		}
 		return &session{
 			f:           f,
@@ -284,6 +291,7 @@ func (f *Fanout) open(
 			unverified:  got.unverified,
 			caller:      choice.Caller,
 			shardSize:   shardSize,
+			proof:       proof{knownFrom: round.KnownFrom(), rounds: []zoneproof.Round{round}},
 		}, coverage, nil
 	}
 
@@ -381,8 +389,9 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	m := &metrics{
 		digests: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_fanout_digest_reads_total",
-			Help: `Total number of selectors that could read series from one zone and digests from the others. ` +
-				`The outcome is "match", "mismatch" (some series differ, and were read from a quorum of zones), ` +
+			Help: `Total number of selectors that could read series from one zone. The outcome is ` +
+				`"proven" (the zone was complete, so no digests were needed), "match" (all digests were equal), ` +
+				`"mismatch" (some series differ, and were read from a quorum of zones), ` +
 				`"unavailable" (the first zone or a digest was missing, so all series were read from a quorum) or ` +
 				`"skipped" (the selector had repeated mismatches, or its query has too many selectors).`,
 		}, []string{"outcome"}),
@@ -432,7 +441,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 				"ring was outdated.",
 		}),
 	}
-	for _, outcome := range []string{digestMatch, digestMismatch, digestUnavailable} {
+	for _, outcome := range []string{digestProven, digestMatch, digestMismatch, digestUnavailable} {
 		m.digests.WithLabelValues(outcome)
 	}
 	return m

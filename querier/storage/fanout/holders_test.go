@@ -276,6 +276,7 @@ func TestQueriesAreExactWhileShardsChange(t *testing.T) {
 			w := newShardedCluster(t, seed, 4)
 			defer w.end()
 			for step := range 20 {
+				w.reportsSums = step%5 > 0
 				w.shardSize, w.fanout.Shards = 3+3*w.r.IntN(1+step/5), shardSize(3*w.r.IntN(3))
 				w.step()
 				if step%3 == 2 {
@@ -285,7 +286,7 @@ func TestQueriesAreExactWhileShardsChange(t *testing.T) {
 					w.inject(healthy, w.nodes...)
 				}
 				if step%2 == 0 {
-					w.fanout.plans.add(tenantID, w.Ring().Epoch(), ingesterapi.Coverage{Floor: math.MinInt64})
+					w.fanout.plans.add(tenantID, w.Ring().Epoch(), w.completePlan())
 				}
 				now, desc := time.Now().UnixMilli(), fmt.Sprintf("seed %d, step %d", seed, step)
 				mint := now - w.r.Int64N(20*time.Hour.Milliseconds())

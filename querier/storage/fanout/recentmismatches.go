@@ -17,7 +17,8 @@ const digestPause = 5 * time.Minute
 
 // recentMismatches holds the selectors for which digests were recently useless, because the second round had
 // to read most series anyway. Such a Select costs more than reading a quorum directly. The usual cause is the
-// restart of an ingester, whose chunks then differ from those of its replicas.
+// restart of an ingester, whose chunks then differ from those of its replicas. It also holds the failed proofs;
+// see session.proofKey.
 //
 // Correctness does not depend on it. The zero value is ready to use, and is safe for concurrent use.
 type recentMismatches struct {
@@ -52,15 +53,15 @@ func (r *recentMismatches) paused(selector uint64) bool {
 	return slot.selector == selector && time.Now().Before(slot.pausedUntil)
 }
 
-// record notes whether the digests of a Select were useful.
-func (r *recentMismatches) record(selector uint64, useful bool) {
+// record notes whether a comparison was useful. The second useless comparison in a row starts a pause.
+func (r *recentMismatches) record(selector uint64, useful bool, pause time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch slot := r.slotOf(selector); {
 	case slot.selector == selector && useful:
 		*slot = mismatchSlot{}
 	case slot.selector == selector:
-		slot.pausedUntil = time.Now().Add(digestPause)
+		slot.pausedUntil = time.Now().Add(pause)
 	case !useful:
 		*slot = mismatchSlot{selector: selector}
 	}

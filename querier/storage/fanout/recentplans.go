@@ -14,7 +14,7 @@ import (
 const planLifetime = time.Second
 
 // recentPlans holds the coverage that the ingesters recently reported for each tenant. It lets a
-// query skip the Plan calls, which cost as much CPU as a small Select.
+// query skip the Plan calls, which cost as much CPU as a small Select, unless it needs them for a proof.
 //
 // A remembered coverage only predicts that the query will succeed. Correctness does not depend on
 // it, because session.check verifies the coverage and the epoch in every response of the
@@ -26,7 +26,7 @@ type recentPlans struct {
 	// All plans were made with the ring that has this epoch, and all expire at the same time.
 	epoch    uint64
 	expires  time.Time
-	byTenant map[string]ingesterapi.Coverage
+	byTenant map[string]recentPlan
 
 	suspendedUntil time.Time
 	// tenantSuspendedUntil is indexed by a hash of the tenant ID, which bounds its size. A collision
@@ -34,26 +34,32 @@ type recentPlans struct {
 	tenantSuspendedUntil [1024]time.Time
 }
 
-// add records the combined coverage of a quorum of ingesters whose rings have the given epoch.
-func (p *recentPlans) add(tenantID string, epoch uint64, held ingesterapi.Coverage) {
+// recentPlan summarizes the responses of a quorum of ingesters.
+type recentPlan struct {
+	held      ingesterapi.Coverage
+	knownFrom int64 // see proof.knownFrom
+}
+
+// add records the plan of ingesters whose rings have the given epoch.
+func (p *recentPlans) add(tenantID string, epoch uint64, plan recentPlan) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if now := time.Now(); epoch != p.epoch || !now.Before(p.expires) {
 		p.epoch, p.expires = epoch, now.Add(planLifetime)
-		p.byTenant = map[string]ingesterapi.Coverage{}
+		p.byTenant = map[string]recentPlan{}
 	}
-	held.Stored = nil // The next write makes the commit counts outdated.
-	p.byTenant[tenantID] = held
+	plan.held.Stored = nil // The next write makes the commit counts outdated.
+	p.byTenant[tenantID] = plan
 }
 
-// get returns the tenant's coverage if it is recent and belongs to the ring with the given epoch.
-func (p *recentPlans) get(tenantID string, epoch uint64) (ingesterapi.Coverage, bool) {
+// get returns the tenant's plan if it is recent and belongs to the ring with the given epoch.
+func (p *recentPlans) get(tenantID string, epoch uint64) (recentPlan, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	held, ok := p.byTenant[tenantID]
+	plan, ok := p.byTenant[tenantID]
 	now := time.Now()
 	suspended := now.Before(p.suspendedUntil) || now.Before(*p.suspensionOf(tenantID))
-	return held, ok && epoch == p.epoch && now.Before(p.expires) && !suspended
+	return plan, ok && epoch == p.epoch && now.Before(p.expires) && !suspended
 }
 
 // suspend makes all queries send Plan calls for avoidDuration. It is called if an ingester fails or

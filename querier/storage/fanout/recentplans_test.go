@@ -158,12 +158,12 @@ func TestOnlyIngesterFailuresSuspendPlansOfOtherTenants(t *testing.T) {
 			require.Equal(t, cause == slow, err == nil, err)
 
 			for id, want := range map[string]bool{tenantID: false, "other": wantOther} {
-				w.fanout.plans.add(id, w.seen.Epoch(), ingesterapi.Coverage{})
+				w.fanout.plans.add(id, w.seen.Epoch(), recentPlan{})
 				_, usable := w.fanout.plans.get(id, w.seen.Epoch())
 				require.Equal(t, want, usable, "fault %d, tenant %s", cause, id)
 			}
 			time.Sleep(avoidDuration)
-			w.fanout.plans.add(tenantID, w.seen.Epoch(), ingesterapi.Coverage{})
+			w.fanout.plans.add(tenantID, w.seen.Epoch(), recentPlan{})
 			_, usable := w.fanout.plans.get(tenantID, w.seen.Epoch())
 			require.True(t, usable, "the suspension must expire")
 		})

@@ -46,6 +46,7 @@ type session struct {
 	closed        bool
 	uncacheable   bool
 	digestSelects int // see maxDigestSelects
+	proof         proof
 }
 
 // Cacheable implements tiered.StableQuerier. It reports whether the query's result may be cached.
@@ -239,27 +240,34 @@ type selection struct {
 }
 
 // Select returns the matching series from the ingesters in a quorum of zones. Chunks are returned
-// whole, so they may contain samples outside the query's time range. The series are always sorted
-// by labels, and are valid until Close.
+// whole, so they may contain samples outside the query's time range. The series are valid until
+// Close.
 func (s *session) Select(
-	ctx context.Context, _ bool, hints *storage.SelectHints, matchers ...*labels.Matcher,
+	ctx context.Context, sorted bool, hints *storage.SelectHints, matchers ...*labels.Matcher,
 ) storage.ChunkSeriesSet {
 	if s.empty && !s.closed {
 		return storage.EmptyChunkSeriesSet()
 	}
-	sel, err := s.start(ctx, hints, matchers)
+	sel, err := s.start(ctx, sorted, hints, matchers)
 	if err != nil {
 		return storage.ErrChunkSeriesSet(err)
 	}
 	return sel
 }
 
-// start opens a series stream to each ingester in a quorum of zones, and merges the streams.
+// start opens the series streams of one complete zone or of a quorum of zones, and merges them.
 func (s *session) start(
-	ctx context.Context, hints *storage.SelectHints, matchers []*labels.Matcher,
+	ctx context.Context, sorted bool, hints *storage.SelectHints, matchers []*labels.Matcher,
 ) (*selection, error) {
+	if s.closed {
+		return nil, tiered.ErrClosed
+	}
 	sel := &selection{f: s.f, ctx: ctx}
-	if err := s.openQuorum(ctx, sel, hints, matchers); err != nil {
+	opened, err := s.openOneZone(ctx, sel, sorted, hints, matchers)
+	if err == nil && !opened {
+		err = s.openQuorum(ctx, sel, hints, matchers)
+	}
+	if err != nil {
 		sel.close()
 		return nil, err
 	}
@@ -288,26 +296,14 @@ func (s *session) openStreams(
 			if !needed {
 				return st, nil
 			}
-			found, err := m.SelectWithDigest(ctx, s.tenantID, s.view, s.mint, s.maxt, digest, hints, matchers...)
-			if err != nil {
-				return nil, err
-			}
-			st = &stream{
-				Selection: found, member: m.entry.ID, zone: m.zone, parent: sel,
-				first: found.Series.Next(), omitted: digest.Only && found.Digest != nil,
-			}
-			if err := cmp.Or(found.Series.Err(), s.check(m, found.Held)); err != nil {
-				st.Close()
-				return nil, err
-			}
-			return st, nil
+			return s.openStream(ctx, sel, m, digest, hints, matchers)
 		},
 	})
 	if err != nil {
 		return got, err
 	}
 
-	if slices.ContainsFunc(got.zones, func(zone string) bool { return !slices.Contains(s.zones, zone) }) {
+	if s.hasOtherZone(got.zones) {
 		s.uncacheable = true // The plan has no write counts for this zone.
 	}
 	sel.ends = append(sel.ends, got.end)
@@ -320,6 +316,39 @@ func (s *session) openStreams(
 		}
 	}
 	return got, nil
+}
+
+// openStream sends a Select to one ingester, and checks the response. It is safe for concurrent use.
+func (s *session) openStream(
+	ctx context.Context, sel *selection, m member, digest ingesterapi.DigestRequest, hints *storage.SelectHints,
+	matchers []*labels.Matcher,
+) (*stream, error) {
+	found, err := m.SelectWithDigest(ctx, s.tenantID, s.view, s.mint, s.maxt, digest, hints, matchers...)
+	if err != nil {
+		return nil, err
+	}
+	st := &stream{
+		Selection: found, member: m.entry.ID, zone: m.zone, parent: sel,
+		first: found.Series.Next(), omitted: digest.Only && found.Digest != nil,
+	}
+	if err := cmp.Or(found.Series.Err(), s.check(m, found.Held)); err != nil {
+		st.Close()
+		return nil, err
+	}
+	return st, nil
+}
+
+// timeRange returns the time range of a Select.
+func (s *session) timeRange(hints *storage.SelectHints) (mint, maxt int64) {
+	if hints == nil {
+		return s.mint, s.maxt
+	}
+	return hints.Start, hints.End
+}
+
+// hasOtherZone reports whether zones has a zone that is not in s.zones.
+func (s *session) hasOtherZone(zones []string) bool {
+	return slices.ContainsFunc(zones, func(zone string) bool { return !slices.Contains(s.zones, zone) })
 }
 
 func closeStream(st *stream) {
