@@ -70,10 +70,9 @@ func TestChurn(t *testing.T) {
 		for _, m := range cl.members {
 			p := m.running()
 			require.Positive(t, p.metric(t, `duramen_ingester_head_compactions_total{outcome="ok"}`))
-			const matches = `duramen_fanout_digest_reads_total{outcome="match"}`
-			before := p.metric(t, matches)
+			before := p.metric(t, provenReads)
 			checkSamples(p)
-			require.Greater(t, p.metric(t, matches), before, "the replicas must have equal chunks")
+			require.Greater(t, p.metric(t, provenReads), before, "the sums must outlast head compactions")
 		}
 
 		b.kill()

@@ -17,7 +17,7 @@ import (
 
 var mutate = flag.Bool("simulation.mutations", false, "Run TestRuleIsNecessary, which builds the program many times.")
 
-// mutations disable one rule of the membership protocol each, by replacing code in a file.
+// mutations disable one rule of the membership or read protocol each, by replacing code in a file.
 var mutations = []struct{ rule, scenario, file, code, replacement string }{
 	{
 		"1 read", "TestQuerierWithoutGossip", "ingester/membership/disk.go",
@@ -64,6 +64,7 @@ var mutations = []struct{ rule, scenario, file, code, replacement string }{
 		"both factors", "TestReplicationFactorRaisedWithoutOneIngester", "ring/record/factor.go",
 		"cmp.Or(r.PreviousFactor, r.Factor)", "cmp.Or(r.Factor)",
 	},
+	{"proof", "TestOneZoneReads", "querier/storage/fanout/zoneproof/zoneproof.go", "if matches {", "if true {"},
 }
 
 // TestRuleIsNecessary checks that each mutation causes a silently partial result.
