@@ -1,7 +1,7 @@
 // Package incomplete creates and recognizes the warnings of a read that may lack acknowledged samples.
 //
 // Such a warning is called a gap. Its text identifies it, because only the text passes between processes and
-// reaches clients. Decision 0065 describes how each kind of read handles gaps.
+// reaches clients. See docs/concepts/cluster-reads.md#incomplete-data.
 package incomplete
 
 import (

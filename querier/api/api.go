@@ -105,7 +105,7 @@ type Options struct {
 	// Prometheus.
 	RemoteReadSampleLimit int
 	// RemoteReadMaxBytesInFrame limits the bytes of a series in one streamed frame. 0 means 40 MiB, because the
-	// Prometheus client needs each series in one frame (decision 0007).
+	// Prometheus client needs each series in one frame (see docs/concepts/cluster-reads.md#transport).
 	RemoteReadMaxBytesInFrame int
 
 	// AdminAPI makes /api/v1/features report the admin API as enabled. It does not control access,

@@ -25,7 +25,7 @@ const (
 	gapRejected   = "rejected"
 )
 
-// checkWarnings applies the rule for incomplete data (decision 0065) to the warnings of a read. All series and
+// checkWarnings applies the rule for incomplete data to the warnings of a read. All series and
 // labels of a Querier pass through it. It records the gaps in the attempt, and returns an error unless the caller
 // or the tenant accepts them.
 //

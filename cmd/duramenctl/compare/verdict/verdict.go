@@ -1,7 +1,7 @@
 // Package verdict runs a query on two systems, and determines whether and why the results differ.
 //
 // A mismatch counts as expected only if both systems return the same raw samples for all selectors of the query.
-// No explanation can therefore hide missing data. See decision 0095.
+// No explanation can therefore hide missing data. See docs/how-to/compare.md#expected-differences.
 package verdict
 
 import (
