@@ -48,7 +48,9 @@ func (o *Opened) appendBinary(b []byte) []byte {
 
 	h := &o.Held
 	b = binary.AppendVarint(binary.AppendUvarint(append(b, flags), uint64(o.Sets)), h.Floor)
-	for _, v := range [...]uint64{h.DeletedVersion, h.NewestVersion, h.RecordEpoch, h.Generation, h.Departures, h.Life} {
+	for _, v := range [...]uint64{
+		h.DeletedVersion, h.NewestVersion, h.RecordEpoch, h.Generation, h.Departures, h.Life,
+	} {
 		b = binary.AppendUvarint(b, v)
 	}
 	if h.Stored != nil {

@@ -15,7 +15,7 @@ func (c *cluster) requireProofs() {
 	c.awaitComplete()
 	for _, p := range processes(c.members, "querier") {
 		before := p.metric(c.t, provenReads)
-		for range 5 { // The query of all samples can suspend proofs for a second.
+		for range 5 { // A failed proof can pause further attempts for a second.
 			time.Sleep(300 * time.Millisecond)
 			require.NoError(c.t, c.read(p, (*process).query, 2*time.Minute))
 		}

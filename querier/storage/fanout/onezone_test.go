@@ -23,8 +23,9 @@ func (n *node) sums() *ingesterapi.SampleSums {
 	}
 	sums := &ingesterapi.SampleSums{From: math.MinInt64}
 	for k, v := range n.data {
-		sums.Intervals = append(sums.Intervals,
-			ingesterapi.IntervalSum{Interval: ingesterapi.StoredInterval(k.t), Sum: xxhash.Sum64(fmt.Append(nil, k, v))})
+		sums.Intervals = append(sums.Intervals, ingesterapi.IntervalSum{
+			Interval: ingesterapi.StoredInterval(k.t), Sum: xxhash.Sum64(fmt.Append(nil, k, v)),
+		})
 	}
 	return sums
 }
