@@ -22,7 +22,7 @@ const (
 	// maxIntervals covers 18 hours, which exceeds the default retention of local blocks.
 	maxIntervals = 256
 	// maxPooledSamples limits the capacity of the buffer that a Recorder keeps between commits.
-	maxPooledSamples = 16 << 10
+	maxPooledSamples = 256 << 10
 )
 
 // Recorder holds the sums of one TSDB. Between is safe for concurrent use. The lock of the appends must guard all
@@ -32,6 +32,7 @@ type Recorder struct {
 	series seriesCache
 	hasher hasher
 	staged []stagedSample
+	recent int // predicts the index of the next sample's interval
 
 	mu   sync.Mutex
 	sums ingesterapi.SampleSums
@@ -105,9 +106,13 @@ func (r *Recorder) Commit(stored int) {
 // add adds a hash to the sum of an interval. The caller must hold r.mu.
 func (r *Recorder) add(interval int64, hash uint64) {
 	all := r.sums.Intervals
-	if n := len(all); n > 0 && all[n-1].Interval == interval {
-		all[n-1].Sum += hash
-		return
+	// A backlog has many consecutive samples of each series, which pass through the intervals in order.
+	for at := r.recent; at < min(r.recent+2, len(all)); at++ {
+		if all[at].Interval == interval {
+			all[at].Sum += hash
+			r.recent = at
+			return
+		}
 	}
 	if interval < r.sums.From {
 		return
@@ -118,6 +123,7 @@ func (r *Recorder) add(interval int64, hash uint64) {
 		all = slices.Insert(all, at, ingesterapi.IntervalSum{Interval: interval})
 	}
 	all[at].Sum += hash
+	r.recent = at
 	if len(all) > maxIntervals {
 		r.sums.From = all[0].Interval + 1
 		all = slices.Delete(all, 0, 1)
