@@ -242,7 +242,7 @@ func TestExpiredBlocksOfIdleTenantAreDeleted(t *testing.T) {
 	n, held := f.count(ingesterapi.PinnedManifest{Version: 1, Cut: t0 + 1}, math.MinInt64, math.MaxInt64)
 	require.Zero(t, n)
 	held.Stored = nil
-	require.Equal(t, ingesterapi.Coverage{Floor: t0 + 1, DeletedVersion: 1}, held)
+	require.Equal(t, ingesterapi.Coverage{Floor: t0 + 1, DeletedVersion: 1, Life: held.Life}, held)
 	require.False(t, held.Fits(ingesterapi.PinnedManifest{Version: 0, Cut: t0 + 1}, 0))
 }
 

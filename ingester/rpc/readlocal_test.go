@@ -26,20 +26,21 @@ func TestLocalReaderReadsFromIngester(t *testing.T) {
 
 	s, err := l.Select(t.Context(), "a", everything, t0+1, t0+1, nil, anyName())
 	require.NoError(t, err)
-	held.Stored = nil // Only Plan returns commit counts.
-	require.Equal(t, held, s.Held)
+	defer s.Close()
+	want := ingesterapi.Coverage{Floor: t0, Life: s.Held.Life} // Only Plan returns commit counts.
+	require.NotZero(t, want.Life)
+	require.Equal(t, want, s.Held)
 	require.Equal(t, map[string][]int64{
 		`{__name__="x", i="1"}`: {t0, t0 + 1, t0 + 2}, // Chunks are not trimmed.
 		`{__name__="x", i="2"}`: {t0 + 1},
 	}, timesOf(t, s.Series))
-	s.Close()
 	s.Close()
 
 	values, held, err := l.LabelValues(t.Context(), "a", everything, math.MinInt64, math.MaxInt64, "i",
 		&storage.LabelHints{Limit: 1}, anyName())
 	require.NoError(t, err)
 	require.Equal(t, []string{"1"}, values)
-	require.Equal(t, ingesterapi.Coverage{Floor: t0}, held)
+	require.Equal(t, want, held)
 	names, _, err := l.LabelNames(t.Context(), "a", everything, t0, t0, nil)
 	require.NoError(t, err)
 	require.Equal(t, []string{"__name__", "i"}, names)

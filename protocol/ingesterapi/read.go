@@ -58,7 +58,7 @@ type Coverage struct {
 	// Stored must therefore have an element whenever the range may include a sample that the pinned
 	// blocks lack, such as an old out-of-order sample.
 	Stored []CommitCounts
-	// Life is the CommitCounts.Life of the tenant's TSDB in a response to Plan or Select, or 0 if there is none.
+	// Life is the CommitCounts.Life of the tenant's TSDB, or 0 if there is none.
 	Life uint64 `json:",omitempty"`
 	// Sums covers the requested time range. Only the response of a cluster member to Plan has it, and only if the
 	// tenant has a TSDB.

@@ -2,7 +2,6 @@ package onezone
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"slices"
 
 	"github.com/duramendb/duramen/protocol/ingesterapi"
@@ -37,10 +36,10 @@ type search struct {
 
 func (sc scenario) search(disabled safeguard) *search {
 	s := &search{scenario: sc, disabled: disabled, quorum: slices.Compact(slices.Clone(sc.zones))}
-	for range sc.zones {
+	for i := range sc.zones {
 		h := histories{
-			initial: ingester{disabled: disabled, random: rand.Uint64()}, rounds: sc.rounds,
-			byPlans: map[string]*behavior{},
+			initial: ingester{disabled: disabled, random: ingesterapi.MixHashes(uint64(i + 1))},
+			rounds:  sc.rounds, byPlans: map[string]*behavior{},
 		}
 		h.extend([]moment{{ingester: h.initial, held: h.initial.plan()}}, allSteps(), sc.steps)
 		s.behaviors = append(s.behaviors, h.behaviors)
