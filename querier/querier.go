@@ -2,7 +2,7 @@
 //
 // Package api serves the Prometheus HTTP API. Package engine admits, evaluates and retries queries.
 // Package eval computes PromQL over arrays. The packages in storage read samples from ingesters and
-// blocks. New is the entry point. Decision 0036 explains the design.
+// blocks. New is the entry point. README.md explains the layers.
 //
 // The package comments of tiered, engine, leaf and split define the terms of the read path, such as
 // coverage, lane, leaf and piece. docs/reference/glossary.md also lists them.

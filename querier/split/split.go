@@ -5,8 +5,8 @@
 //
 // A leaf starts in the querier that received the query. If it turns out to be large, Query.Evaluate starts it
 // again in pieces. Each series is whole within its piece, so a piece reads and merges replicas like any other
-// query. Package leaf evaluates and joins the pieces, and Peers carries them between processes. Decision 0060
-// explains the design.
+// query. Package leaf evaluates and joins the pieces, and Peers carries them between processes.
+// docs/concepts/query-splitting.md explains the design.
 package split
 
 import (

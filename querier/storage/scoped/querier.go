@@ -3,7 +3,8 @@
 //
 // It reads each tenant through its own tiered.Querier, so each tenant keeps its manifest, its
 // retention period and its deletions. If one tenant fails, the read fails. Every read passes
-// through View.Matchers, which adds the credential's matchers. Decision 0042 explains the design.
+// through View.Matchers, which adds the credential's matchers.
+// docs/concepts/query-evaluation.md explains the design.
 package scoped
 
 import (
