@@ -182,7 +182,7 @@ func (b *blockSelection) pickSeries(ctx context.Context, number int, page *serie
 
 	p := pickedPage{number: number, first: b.count}
 	var bytes, chunks int64
-	var buf [256]int // Keeps the matches of most pages on the stack.
+	var buf [512]int // Keeps the matches of a page on the stack.
 	matches, err := b.selectSeries(ctx, buf[:0], page)
 	if err != nil {
 		return err

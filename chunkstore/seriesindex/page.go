@@ -320,11 +320,18 @@ func (p *Page) Select(ctx context.Context, dst []int, matchers []*labels.Matcher
 				continue
 			}
 
-			if all {
-				dst, all = p.appendAll(dst), false
+			var err error
+			if all && exact {
+				dst = c.appendEqual(dst, m.Value)
+			} else {
+				if all {
+					dst = p.appendAll(dst)
+				}
+				var kept int
+				kept, err = c.filter(ctx, dst[start:], m)
+				dst = dst[:start+kept]
 			}
-			kept, err := c.filter(ctx, dst[start:], m)
-			if dst = dst[:start+kept]; err != nil || kept == 0 {
+			if all = false; err != nil || len(dst) == start {
 				return dst, err
 			}
 		}
@@ -344,18 +351,22 @@ func (p *Page) appendAll(dst []int) []int {
 	return dst
 }
 
+// appendEqual appends the series whose label has the value.
+func (c *pageColumn) appendEqual(dst []int, value string) []int {
+	at, found := slices.BinarySearch(c.values, value)
+	if !found && value != "" {
+		return dst
+	}
+	for i, ref := range c.refs {
+		if found && int(ref) == at+1 || value == "" && ref == 0 {
+			dst = append(dst, i)
+		}
+	}
+	return dst
+}
+
 // filter moves the series that satisfy m to the front of the list, and returns their number.
 func (c *pageColumn) filter(ctx context.Context, series []int, m *labels.Matcher) (kept int, _ error) {
-	if m.Type == labels.MatchEqual && m.Value != "" {
-		at, found := slices.BinarySearch(c.values, m.Value)
-		for i := 0; found && i < len(series); i++ {
-			if int(c.refs[series[i]]) == at+1 {
-				series[kept], kept = series[i], kept+1
-			}
-		}
-		return kept, nil
-	}
-
 	const matches, differs = 1, 2
 	var buf [256]uint8 // Keeps the results for most pages on the stack.
 	results, done := append(buf[:0], make([]uint8, len(c.values)+1)...), ctx.Done()
