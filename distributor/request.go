@@ -131,6 +131,7 @@ func (r *request) begin(id string, now time.Time) {
 	defer r.d.writes.Begin().Pause()
 	r.minute = uint32(now.Unix() / 60)
 	r.tenant = r.d.tenants.Get(id, r.minute)
+	r.tenant.current.Load().conversions.Expire(r.tenant.bytes, r.minute)
 	r.limits = r.d.limits.For(id)
 
 	r.maxBytes = hardMaxRequestBytes

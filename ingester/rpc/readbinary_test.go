@@ -18,7 +18,6 @@ func TestBinaryRequestKeepsEveryFieldOfSelect(t *testing.T) {
 		v, _ := quick.Value(reflect.TypeFor[readRequest](), r)
 		want := v.Interface().(readRequest)
 		want.LabelHints, want.Name, want.Names, want.Limit = nil, nil, nil, 0
-		want.Digest.AnyOrder = false // A stream is always sorted.
 		if h := want.SelectHints; h != nil {
 			h.Grouping, h.By, h.Range, h.DisableTrimming = nil, false, 0, false
 			h.ProjectionLabels, h.ProjectionInclude = nil, false

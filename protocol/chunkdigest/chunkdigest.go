@@ -35,7 +35,7 @@ const (
 )
 
 // Select returns the series and the digest with which an ingester responds to request. The series are
-// sorted by labels, except with request.AnyOrder. The digest is nil if it was not requested, if the selection
+// sorted by labels. The digest is nil if it was not requested, if the selection
 // is too large, or if it has warnings. The set then has all requested series, even with request.Only.
 //
 // Select calls open twice for a large selection, so that no process has to buffer it until the digest is
@@ -45,7 +45,7 @@ func Select(
 	ctx context.Context, request ingesterapi.DigestRequest, open func(sorted bool) storage.ChunkSeriesSet,
 ) (storage.ChunkSeriesSet, *ingesterapi.Digest, error) {
 	if request.Key == 0 {
-		return open(!request.AnyOrder), nil, nil
+		return open(true), nil, nil
 	}
 	h := &hasher{key: request.Key}
 	if request.Partitions != 0 {

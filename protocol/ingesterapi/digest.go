@@ -13,8 +13,6 @@ type DigestRequest struct {
 	// Partitions requests the series of these partitions instead of a digest, unless it is empty. The
 	// response may include other series too.
 	Partitions Partitions
-	// AnyOrder lets the ingester in this process return unsorted series if Key is 0. It is not encoded.
-	AnyOrder bool
 }
 
 // Partitions is a set of partitions, with one bit for each. A hash of the labels and DigestRequest.Key

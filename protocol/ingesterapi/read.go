@@ -115,7 +115,7 @@ type Selection struct {
 	// Held is the ingester's coverage. It was read after the querier was opened, so it applies to
 	// all of Series.
 	Held Coverage
-	// Series yields each series once, sorted by labels unless DigestRequest.AnyOrder is set. Chunks are
+	// Series yields each series once, sorted by labels. Chunks are
 	// sorted by time, do not overlap, and may contain samples outside the requested range. Err returns
 	// nil only if the response is complete.
 	Series storage.ChunkSeriesSet

@@ -8,6 +8,7 @@ package conversioncache
 import (
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/duramendb/duramen/distributor/tenantcache"
 )
@@ -31,7 +32,8 @@ const MaxRecordBytes = 128 << 10
 // It shares the budget of the series caches, but has a lower priority, because their entries save more
 // CPU per byte. It leaves a quarter of the budget free, and its owner must call Clear if the budget is full.
 type Cache struct {
-	shards [shards]shard
+	shards  [shards]shard
+	expired atomic.Uint32 // the minute of the last expiry
 }
 
 // shard keeps its records in two generations. A lookup moves a record to the current generation, so the
@@ -60,6 +62,17 @@ type Handle struct {
 // Open returns the Handle for a request at the given time. All calls on c must pass the same account.
 func (c *Cache) Open(budget *tenantcache.Budget, account *tenantcache.Account, minute uint32) Handle {
 	return Handle{c, budget, account, minute}
+}
+
+// Expire drops the unused records, even if the tenant no longer sends a protocol that needs them. It works at most
+// once per minute.
+func (c *Cache) Expire(account *tenantcache.Account, minute uint32) {
+	if c.expired.Load() == minute || c.expired.Swap(minute) == minute {
+		return
+	}
+	for i := range c.shards {
+		Handle{cache: c, account: account, minute: minute}.lockShard(&c.shards[i]).mu.Unlock()
+	}
 }
 
 // Clear drops all records.
@@ -173,9 +186,10 @@ func (h Handle) Put(k Key, record Record) {
 	h.account.Add(s.bytes() - before)
 }
 
-// lock locks the shard of k, and starts a new generation if one is due.
-func (h Handle) lock(k Key) *shard {
-	s := &h.cache.shards[k.shard()]
+func (h Handle) lock(k Key) *shard { return h.lockShard(&h.cache.shards[k.shard()]) }
+
+// lockShard locks s, and starts a new generation if one is due.
+func (h Handle) lockShard(s *shard) *shard {
 	s.mu.Lock()
 	if s.isDue(h.minute) {
 		h.account.Add(-s.previous.bytes)

@@ -54,6 +54,12 @@ func TestUnusedRecordsExpire(t *testing.T) {
 	require.Less(t, account.Used(), used*3/4)
 	require.Nil(t, c.Open(budget, account, 100+4*generationMinutes).Get(root.WithNumber(records)))
 
+	for minute := range uint32(2*generationMinutes + 3) {
+		c.Expire(account, 100+4*generationMinutes+minute)
+	}
+	require.Zero(t, account.Used(), "records must also expire without lookups")
+
+	c.Open(budget, account, 100).Put(root, Record("record"))
 	c.Close(account)
 	c.Open(budget, account, 100).Put(root, Record("record"))
 	require.Zero(t, account.Used())

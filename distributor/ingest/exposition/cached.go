@@ -17,8 +17,8 @@ const (
 	placeholder = "#"
 	// costPlainLine is the memory of a plainLine and of its lookup.
 	costPlainLine = 80
-	// maxPooledText is the size of the largest body whose buffers are reused.
-	maxPooledText = 2 << 20
+	// maxPooledBytes is the size of the largest buffers that are reused.
+	maxPooledBytes = 3 << 20
 )
 
 // plainLine is a line of the text format that has a decimal value and an optional timestamp, each after one space.
@@ -60,7 +60,7 @@ func newBuffers() *buffers {
 }
 
 func (b *buffers) release() {
-	if cap(b.text) <= maxPooledText {
+	if cap(b.text)+costPlainLine*cap(b.lines) <= maxPooledBytes {
 		clear(b.lookups)
 		*b = buffers{b.text[:0], b.lines[:0], b.lookups[:0]}
 		pooledBuffers.Put(b)

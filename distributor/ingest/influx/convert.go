@@ -35,8 +35,8 @@ const (
 	costError = 512
 	// maxExpectedPoints limits the points that are allocated in advance. InfluxDB recommends this batch size.
 	maxExpectedPoints = 5000
-	// maxPooledBody is the size of the largest request whose buffers are reused.
-	maxPooledBody = 1 << 20
+	// maxPooledBody and maxPooledPoints describe the largest request whose buffers are reused.
+	maxPooledBody, maxPooledPoints = 1 << 20, 1 << 14
 )
 
 // converter converts one request body.
@@ -73,7 +73,7 @@ var pooledBuffers = sync.Pool{New: func() any { return new(buffers) }}
 
 // release returns the buffers to the pool, unless the request was large.
 func (c *converter) release(bodyBytes int) {
-	if bodyBytes <= maxPooledBody {
+	if bodyBytes <= maxPooledBody && max(cap(c.points), cap(c.heads)) <= maxPooledPoints {
 		clear(c.lookups)
 		c.points, c.heads, c.lookups = c.points[:0], c.heads[:0], c.lookups[:0]
 		pooledBuffers.Put(c.buffers)

@@ -22,7 +22,7 @@ const (
 	// maxIntervals covers 18 hours, which exceeds the default retention of local blocks.
 	maxIntervals = 256
 	// maxPooledSamples limits the capacity of the buffer that a Recorder keeps between commits.
-	maxPooledSamples = 256 << 10
+	maxPooledSamples = 16 << 10
 )
 
 // Recorder holds the sums of one TSDB. Between is safe for concurrent use. The lock of the appends must guard all
@@ -59,10 +59,14 @@ func New(newest int64, labelsOf func(storage.SeriesRef) (labels.Labels, bool), r
 
 // Begin must be called for each new appender of the TSDB.
 func (r *Recorder) Begin(now time.Time) {
+	r.dropStaged()
+	r.series.expire(now)
+}
+
+func (r *Recorder) dropStaged() {
 	if r.staged = r.staged[:0]; cap(r.staged) > maxPooledSamples {
 		r.staged = nil
 	}
-	r.series.expire(now)
 }
 
 // Stage adds a sample that the appender has accepted. It is on the hot path.
@@ -82,6 +86,7 @@ func (r *Recorder) Stage(ref storage.SeriesRef, s Sample) {
 // Prometheus accepts a repetition of the last sample of a series, and then drops it. Retries and exporters with
 // their own timestamps often cause that. Commit identifies these samples, and no other drops.
 func (r *Recorder) Commit(stored int) {
+	defer r.dropStaged()
 	if stored == 0 {
 		return
 	}

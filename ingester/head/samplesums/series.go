@@ -11,7 +11,7 @@ import (
 
 const (
 	// pageSize is the number of consecutive series references in a page.
-	pageSize = 32
+	pageSize = 16
 	// expiryInterval is the time without samples after which a page may be removed.
 	expiryInterval = 20 * time.Minute
 )

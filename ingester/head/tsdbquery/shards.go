@@ -34,7 +34,11 @@ func newHashCache(start, end uint64) *hashCache {
 // inShard returns the series of p that belong to a shard.
 func (s *source) inShard(p index.Postings, shard, count uint64) index.Postings {
 	if s.files == nil || cachedShards%count != 0 {
-		return s.ShardedPostings(p, shard, count)
+		sharded := s.ShardedPostings(p, shard, count)
+		if err := p.Err(); err != nil { // Prometheus ignores it, and the cache would keep the incomplete result.
+			return index.ErrPostings(err)
+		}
+		return sharded
 	}
 	var refs []storage.SeriesRef
 	for hashes := s.files.hashes(); p.Next(); {

@@ -2,13 +2,13 @@ package fanout
 
 import (
 	"context"
-	"errors"
 	"math"
 	"time"
 
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/storage"
 
+	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/parallel"
 	"github.com/duramendb/duramen/protocol/ingesterapi"
 	"github.com/duramendb/duramen/querier/storage/fanout/zoneproof"
@@ -28,7 +28,7 @@ const (
 	proofPause = time.Second
 )
 
-var errReopened = errors.New("the ingester has reopened the tenant's TSDB")
+var errReopened = errkind.New(errkind.Unavailable, "the ingester has reopened the tenant's TSDB")
 
 // proof is the state of a session's attempt to read only one zone.
 type proof struct {
@@ -42,7 +42,7 @@ type proof struct {
 // openOneZone adds streams of a single zone to sel, if that zone has all selected samples of a quorum. It returns
 // false if the Select must read a quorum. The caller must close sel after an error.
 func (s *session) openOneZone(
-	ctx context.Context, sel *selection, sorted bool, hints *storage.SelectHints, matchers []*labels.Matcher,
+	ctx context.Context, sel *selection, hints *storage.SelectHints, matchers []*labels.Matcher,
 ) (opened bool, _ error) {
 	sources, proven, err := s.prove(ctx, hints)
 	if !proven {
@@ -50,22 +50,24 @@ func (s *session) openOneZone(
 	}
 
 	defer readcost.Of(ctx).Wait(readcost.Ingesters)()
-	request := ingesterapi.DigestRequest{AnyOrder: !sorted && len(sources) == 1}
 	streams := make([]*stream, len(sources))
 	// The streams must outlive the context of the task.
 	err = parallel.Each(ctx, len(sources), len(sources), func(_ context.Context, i int) (err error) {
-		streams[i], err = s.openStream(ctx, sel, s.memberOf(sources[i]), request, hints, matchers)
+		streams[i], err = s.openStream(ctx, sel, s.memberOf(sources[i]), ingesterapi.DigestRequest{}, hints, matchers)
 		if err == nil && !sources[i].StillHolds(streams[i].Held) {
 			return errReopened
 		}
 		return err
 	})
-	if err != nil { // The read of a quorum replaces the zone, or reports the error.
+	if err != nil {
 		for _, st := range streams {
 			closeStream(st)
 		}
+		if isPermanent(err) {
+			return false, err
+		}
 		s.proof.abandoned = true
-		return false, nil //nolint:nilerr // See above.
+		return false, nil // The read of a quorum replaces the zone, or reports the error.
 	}
 
 	s.f.metrics.digests.WithLabelValues(digestProven).Inc()

@@ -241,14 +241,14 @@ type selection struct {
 
 // Select returns the matching series from the ingesters in a quorum of zones. Chunks are returned
 // whole, so they may contain samples outside the query's time range. The series are valid until
-// Close.
+// Close. They are always sorted, so that a proof cannot change which series wins a tie in topk.
 func (s *session) Select(
-	ctx context.Context, sorted bool, hints *storage.SelectHints, matchers ...*labels.Matcher,
+	ctx context.Context, _ bool, hints *storage.SelectHints, matchers ...*labels.Matcher,
 ) storage.ChunkSeriesSet {
 	if s.empty && !s.closed {
 		return storage.EmptyChunkSeriesSet()
 	}
-	sel, err := s.start(ctx, sorted, hints, matchers)
+	sel, err := s.start(ctx, hints, matchers)
 	if err != nil {
 		return storage.ErrChunkSeriesSet(err)
 	}
@@ -257,13 +257,13 @@ func (s *session) Select(
 
 // start opens the series streams of one complete zone or of a quorum of zones, and merges them.
 func (s *session) start(
-	ctx context.Context, sorted bool, hints *storage.SelectHints, matchers []*labels.Matcher,
+	ctx context.Context, hints *storage.SelectHints, matchers []*labels.Matcher,
 ) (*selection, error) {
 	if s.closed {
 		return nil, tiered.ErrClosed
 	}
 	sel := &selection{f: s.f, ctx: ctx}
-	opened, err := s.openOneZone(ctx, sel, sorted, hints, matchers)
+	opened, err := s.openOneZone(ctx, sel, hints, matchers)
 	if err == nil && !opened {
 		err = s.openQuorum(ctx, sel, hints, matchers)
 	}
