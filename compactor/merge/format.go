@@ -154,10 +154,8 @@ func (m *merger) flushPoints() (err error) {
 	return nil
 }
 
-func (m *merger) writeXOR(points []promql.FPoint) (err error) {
-	if m.xor, err = packchunk.EncodeXOR(m.xor[:0], points); err != nil {
-		return &OutputMismatch{Reasons: []string{fmt.Sprintf("unpack series %s: %v", m.lset, err)}}
-	}
+func (m *merger) writeXOR(points []promql.FPoint) error {
+	m.xor = packchunk.EncodeXOR(m.xor[:0], points)
 	for _, meta := range m.xor {
 		if err := m.write(encodedChunk(meta)); err != nil {
 			return err

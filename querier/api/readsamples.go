@@ -71,7 +71,8 @@ func (r *samplesResponse) addQuery(ctx context.Context, state *engine.Query, que
 			return err
 		}
 		// All samples of the series may be deleted.
-		if len(r.series.Samples)+len(r.series.Histograms) == 0 && querier.HasDeletions() && !tiered.ListsSeries(s.hints) {
+		empty := len(r.series.Samples)+len(r.series.Histograms) == 0
+		if empty && querier.HasDeletions() && !tiered.ListsSeries(s.hints) {
 			continue
 		}
 

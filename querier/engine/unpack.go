@@ -55,7 +55,7 @@ func (it *unpackedChunks) Next() bool {
 
 	var err error
 	if it.points, err = it.decoder.Append(it.points[:0], meta.Chunk.Bytes(), math.MinInt64, math.MaxInt64); err == nil {
-		it.converted, err = packchunk.EncodeXOR(it.converted, it.points)
+		it.converted = packchunk.EncodeXOR(it.converted, it.points)
 	}
 	it.err = errkind.Wrap(errkind.Corrupt, err)
 	return err == nil

@@ -7,8 +7,9 @@ import (
 	"sort"
 
 	"github.com/prometheus/prometheus/promql"
-	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"github.com/prometheus/prometheus/tsdb/chunks"
+
+	"github.com/duramendb/duramen/chunkstore/codec/xorchunk"
 )
 
 // These durations are in milliseconds.
@@ -50,19 +51,11 @@ func Cut(points []promql.FPoint) iter.Seq[[]promql.FPoint] {
 }
 
 // EncodeXOR encodes sorted samples as XOR chunks of the size that Prometheus writes, and appends them to dst.
-func EncodeXOR(dst []chunks.Meta, points []promql.FPoint) ([]chunks.Meta, error) {
+func EncodeXOR(dst []chunks.Meta, points []promql.FPoint) []chunks.Meta {
 	for part := range cut(points, xorRange, xorSamples) {
-		c := chunkenc.NewXORChunk()
-		app, err := c.Appender()
-		if err != nil {
-			return dst, err
-		}
-		for _, p := range part {
-			app.Append(0, p.T, p.F)
-		}
-		dst = append(dst, chunks.Meta{MinTime: part[0].T, MaxTime: part[len(part)-1].T, Chunk: c})
+		dst = append(dst, xorchunk.Encode(part))
 	}
-	return dst, nil
+	return dst
 }
 
 // cut divides points at multiples of length, and each piece into equal parts of at most limit samples.

@@ -1,7 +1,7 @@
 // Package xorchunk decodes the XOR-based chunks of Prometheus several times as fast as their own iterators.
 //
 // Queries and compactions call [Decoder.Append] and [Decoder.AppendXOR2] for whole float chunks, and [Iterator]
-// for any chunk. They return the same samples as Prometheus.
+// for any chunk. They return the same samples as Prometheus. [Encode] is the counterpart of [Decoder.Append].
 package xorchunk
 
 import (

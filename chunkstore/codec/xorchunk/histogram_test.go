@@ -54,7 +54,8 @@ func randomHistogramChunk(t testing.TB, r *rand.Rand) []byte {
 		}
 		sample := h.Copy()
 		if i >= staleFrom {
-			sample = &histogram.Histogram{Sum: math.Float64frombits(value.StaleNaN), CounterResetHint: h.CounterResetHint}
+			sample = &histogram.Histogram{CounterResetHint: h.CounterResetHint}
+			sample.Sum = math.Float64frombits(value.StaleNaN)
 		}
 		_, _, app, err = app.AppendHistogram(nil, 0, at, sample, true)
 		require.NoError(t, err)

@@ -16,7 +16,8 @@ func TestSumEqualsKahanAdd(t *testing.T) {
 	number := func() float64 { return []float64{0, 1, r.Float64() * 1e18, r.Float64(), math.MaxFloat64}[r.IntN(5)] }
 	side := func() (spans []histogram.Span, counts []float64) {
 		for i := range r.Int32N(3) {
-			spans = append(spans, histogram.Span{Offset: r.Int32N(4) - 3*(1-i) + 50*(r.Int32N(40)/39), Length: r.Uint32N(5)})
+			offset := r.Int32N(4) - 3*(1-i) + 50*(r.Int32N(40)/39)
+			spans = append(spans, histogram.Span{Offset: offset, Length: r.Uint32N(5)})
 			for range spans[i].Length {
 				counts = append(counts, number())
 			}
@@ -30,7 +31,8 @@ func TestSumEqualsKahanAdd(t *testing.T) {
 		threshold := []float64{0, 1e-9, 0.5}[r.IntN(3)]
 		random := func() *histogram.FloatHistogram {
 			h := &histogram.FloatHistogram{
-				Schema: 1 - r.Int32N(50)/49, ZeroThreshold: threshold, Count: number(), Sum: number(), ZeroCount: number(),
+				Schema: 1 - r.Int32N(50)/49, ZeroThreshold: threshold,
+				Count: number(), Sum: number(), ZeroCount: number(),
 				CounterResetHint: histogram.CounterResetHint(r.IntN(50) / 47),
 			}
 			h.PositiveSpans, h.PositiveBuckets = side()

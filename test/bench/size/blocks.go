@@ -95,10 +95,7 @@ func measureBlocks(ctx context.Context, data []series, dir string) (sizes blockS
 func (s store) writeDays(ctx context.Context, data []series) (blocks []manifest.Block, _ error) {
 	days := map[int64][]blockgen.Series{}
 	for _, source := range data {
-		metas, err := packchunk.EncodeXOR(nil, source.points())
-		if err != nil {
-			return nil, err
-		}
+		metas := packchunk.EncodeXOR(nil, source.points())
 		chunksByDay := map[int64][]blockgen.Chunk{}
 		for _, m := range metas {
 			day := rollup.DayOf(m.MinTime) // An XOR chunk does not cross a multiple of 2 hours.
