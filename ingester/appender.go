@@ -37,7 +37,7 @@ type appender struct {
 	// maxTime is the highest timestamp that was appended in order. The head's own maximum time is
 	// not suitable, because truncation also raises it.
 	maxTime atomic.Int64
-	// stride is the largest recent advance of maxTime by one commit, in milliseconds. strideAt is maxTime after it.
+	// stride is the longest new time range of a recent commit, in milliseconds. strideAt is maxTime after it.
 	stride   atomic.Int64
 	strideAt int64
 	// newestRejected is the highest timestamp that a series limit has rejected. shortOfMemoryAt is the last time

@@ -337,7 +337,7 @@ func (p *pusher) commit() error {
 
 	p.countMergedHistograms()
 	a.lowestSinceCompaction = min(a.lowestSinceCompaction, p.lowest)
-	a.advance(p.highest)
+	a.advance(p.lowest, p.highest)
 
 	if kept != len(p.queued) {
 		for _, at := range p.queued {

@@ -112,13 +112,13 @@ func (a *appender) releaseMemory() {
 	a.limiter.ForgetDeleted()
 }
 
-// advance raises maxTime to the highest timestamp of a commit. The caller must hold a.mu.
-func (a *appender) advance(highest int64) {
+// advance raises maxTime for a commit with samples in [lowest, highest]. The caller must hold a.mu.
+func (a *appender) advance(lowest, highest int64) {
 	before := a.maxTime.Load()
 	if highest <= before {
 		return
 	}
-	step := highest - max(before, highest-blockRange.Milliseconds())
+	step := highest - max(before, lowest)
 	if step >= a.stride.Load() || highest-a.strideAt > backlogLead.Milliseconds() {
 		a.stride.Store(step)
 		a.strideAt = highest
@@ -135,7 +135,7 @@ func (a *appender) seriesEndedBefore(t int64) int {
 		quiet = 2 * time.Minute
 	} else {
 		// A backlog can arrive in long stretches, one series after the other. The others then only wait for their turn.
-		t = min(t, newest-a.stride.Load()-backlogLead.Milliseconds())
+		t = min(t, max(newest, a.newestRejected.Load())-a.stride.Load()-backlogLead.Milliseconds())
 	}
 	a.betweenAppends(a.limiter.ForgetDeleted)
 	n, _ := a.limiter.EndedBefore(a.inst.closing, &a.mu, t, now, quiet)
