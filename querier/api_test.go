@@ -9,6 +9,7 @@ import (
 	"net/http/httptest"
 	"net/url"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -344,6 +345,9 @@ func testResponsesMatchPrometheus(t *testing.T, p *serverPair) {
 				method, r.path, r.form)
 			name := fmt.Sprintf("%s %s %v", method, r.path, r.form)
 			require.Equal(t, want.Code, got.Code, "%s: %s", name, got.Body)
+			if got.Header().Get("Content-Length") != "" { // Prometheus leaves it to the HTTP server.
+				want.Header().Set("Content-Length", strconv.Itoa(got.Body.Len()))
+			}
 			require.Equal(t, want.Header(), got.Header(), name)
 			unordered := strings.HasPrefix(r.form.Get("query"), "count_values") // The engine iterates over a map.
 			require.Equal(t, normalize(t, want.Body.Bytes(), unordered),

@@ -66,6 +66,9 @@ func (t *transcoder) transcode(body []byte) ([]byte, error) {
 			err = t.errorf("unexpected value after the request")
 		}
 	}
+	if syntax, ok := errors.AsType[*jsontext.SyntacticError](err); ok && syntax.Err != nil {
+		err = fmt.Errorf("%s: %w", t.position(syntax.ByteOffset+1), syntax.Err)
+	}
 	switch {
 	case t.limitErr != nil:
 		return nil, t.limitErr
@@ -241,9 +244,14 @@ func (t *transcoder) charge() error {
 
 // errorf returns an error about the token that was read last.
 func (t *transcoder) errorf(format string, args ...any) error {
-	read := t.body[:t.decoder.InputOffset()]
+	return fmt.Errorf("%s: %s", t.position(t.decoder.InputOffset()), fmt.Sprintf(format, args...))
+}
+
+// position describes the byte before an offset.
+func (t *transcoder) position(offset int64) string {
+	read := t.body[:min(offset, int64(len(t.body)))]
 	line, column := bytes.Count(read, []byte("\n"))+1, len(read)-1-bytes.LastIndexByte(read, '\n')
-	return fmt.Errorf("line %d, column %d: %s", line, column, fmt.Sprintf(format, args...))
+	return fmt.Sprintf("line %d, column %d", line, column)
 }
 
 // countKeys returns how often a quoted name is the key of an object in valid JSON.

@@ -126,6 +126,9 @@ func TestTranscoderAcceptsTheValuesOfProtojson(t *testing.T) {
 func TestJSONErrorsHaveAPosition(t *testing.T) {
 	_, _, err := transcodeBody([]byte("{\"resourceMetrics\":[\n{\"schemaUrl\":12}]}"))
 	require.EqualError(t, err, "decode OTLP request: line 2, column 15: invalid value for string field schemaUrl: 12")
+
+	_, _, err = transcodeBody([]byte("{\"resourceMetrics\": [\n{}, ]}"))
+	require.ErrorContains(t, err, "decode OTLP request: line 2, column 3: invalid character ','")
 }
 
 func FuzzTranscode(f *testing.F) {
