@@ -18,7 +18,8 @@ func TestKeysOfDifferentSequencesDiffer(t *testing.T) {
 	}
 	root := NewKey("a")
 	keys := []Key{
-		{}, root, NewKey("b"), root.With(nil), root.WithNumber(0), root.WithNumber(1), root.WithSet(Set{}),
+		{},
+		root, NewKey("b"), root.With(nil), root.WithNumber(0), root.WithNumber(1), root.WithSet(Set{}),
 		root.With([]byte("xy")), root.With([]byte("x")).With([]byte("y")), root.With([]byte("y")).With([]byte("x")),
 		root.WithSet(set("xy")), root.WithSet(set("x", "y")), root.WithSet(set("x", "x")), root.WithSet(set("y", "y")),
 	}

@@ -98,8 +98,6 @@ type tiers struct {
 	recent, store storage.ChunkQuerier
 	// both is true if the plan reads blocks. Otherwise store is nil.
 	both bool
-	// remote is true if recent may wait for other processes.
-	remote bool
 	// parts are the blocks and rollups that store reads. If it is nil, store reads plan.blocks.
 	parts []reader.Part
 	// retentionStart is the oldest timestamp that the query may return, or math.MinInt64.
@@ -211,7 +209,6 @@ func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tier
 				out.recent.Close())
 		}
 		out.both = true
-		_, out.remote = q.storage.recent.(ReplicatedRecent)
 	}
 	if out.lost {
 		s.metrics.lost.Inc()

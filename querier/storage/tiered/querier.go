@@ -276,7 +276,7 @@ const (
 	storeTier
 )
 
-// readBoth queries the ingesters and the blocks in object storage, concurrently in a cluster, by calling the
+// readBoth queries the ingesters and the blocks in object storage concurrently, by calling the
 // "read" callback for each. It returns the ingesters' result (recent) and the blocks' result
 // (store). If reading the blocks panics, the "failed" callback converts the panic's error into the
 // store result.
@@ -286,26 +286,17 @@ func readBoth[A any](
 	if !t.both {
 		return read(recentTier, t.recent), store
 	}
-	readStore := func() {
+
+	done := make(chan struct{})
+	defer func() { <-done }()
+	go func() {
+		defer close(done)
 		defer func() {
 			if p := recover(); p != nil {
 				store = failed(errkind.New(errkind.Internal, "panic while querying blocks: %v\n%s", p, debug.Stack()))
 			}
 		}()
 		store = read(storeTier, t.store)
-	}
-	if !t.remote { // There is no wait to overlap, and growing the stack of a new goroutine is expensive.
-		recent = read(recentTier, t.recent)
-		defer readcost.Of(ctx).Wait(readcost.BlocksReady)()
-		readStore()
-		return recent, store
-	}
-
-	done := make(chan struct{})
-	defer func() { <-done }()
-	go func() {
-		defer close(done)
-		readStore()
 	}()
 
 	// Read the ingesters on the calling goroutine, because no other goroutine may use their

@@ -59,7 +59,11 @@ func allSteps() []step {
 		name           string
 		batch, dropped set
 	}{
-		{"x1", x1, 0}, {"x2", x2, 0}, {"y", y, 0}, {"later", later, 0}, {"x1 and y", x1 | y, 0},
+		{"x1", x1, 0},
+		{"x2", x2, 0},
+		{"y", y, 0},
+		{"later", later, 0},
+		{"x1 and y", x1 | y, 0},
 		{"x1 and y, dropping y", x1 | y, y},
 	} {
 		steps = append(steps, step{name: "commit " + w.name, run: func(i *ingester) { i.commit(w.batch, w.dropped) }},
