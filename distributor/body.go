@@ -99,6 +99,8 @@ func (p *payload) decodeContent(encoding string) ([]byte, error) {
 
 // gzipReaders holds values of type *gzip.Reader. A new reader allocates about 45 KB, which would dominate the
 // cost of a small request.
+//
+//nolint:gochecknoglobals // It only recycles memory.
 var gzipReaders = sync.Pool{New: func() any { return new(gzip.Reader) }}
 
 // inflateGzip decompresses p.compressed into p.body.

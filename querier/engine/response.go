@@ -20,6 +20,8 @@ const (
 )
 
 // needsCare marks the bytes that an encoder of JSON may escape.
+//
+//nolint:gochecknoglobals // It is a constant table.
 var needsCare = func() (marks [256]uint8) {
 	for b := range marks {
 		if b < ' ' || b >= utf8.RuneSelf || strings.ContainsRune(`"\<>&`, rune(b)) {

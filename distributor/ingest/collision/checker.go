@@ -66,6 +66,7 @@ type Checker struct {
 	example  string                 // for Reject
 }
 
+//nolint:gochecknoglobals // It only recycles memory.
 var seriesMaps MapPool[uint64, firstSample]
 
 // NewChecker returns a Checker for the request r, with room for the given number of series. The caller must call

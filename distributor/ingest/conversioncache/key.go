@@ -6,6 +6,8 @@ import (
 )
 
 // The seeds are random per process, so that a client cannot construct collisions.
+//
+//nolint:gochecknoglobals // They are constants of the process.
 var seedHi, seedLo = maphash.MakeSeed(), maphash.MakeSeed()
 
 // Key is a seeded 128-bit hash of a sequence of parts. The parts must include all input on which a record

@@ -51,6 +51,7 @@ type buffers struct {
 	lookups []conversioncache.Lookup // one for each of lines
 }
 
+//nolint:gochecknoglobals // It only recycles memory.
 var pooledBuffers = sync.Pool{New: func() any { return new(buffers) }}
 
 // newBuffers returns empty buffers. The caller must call release.

@@ -35,6 +35,7 @@ const (
 	minLineBytes      = 64
 )
 
+//nolint:gochecknoglobals // It is a constant.
 var protocolKey = conversioncache.NewKey("text")
 
 // ImportHandler returns the handler of /api/v1/import/prometheus. It responds with 204 if no sample

@@ -69,6 +69,7 @@ type buffers struct {
 	record                 conversioncache.Record
 }
 
+//nolint:gochecknoglobals // It only recycles memory.
 var pooledBuffers = sync.Pool{New: func() any { return new(buffers) }}
 
 // release returns the buffers to the pool, unless the request was large.

@@ -19,6 +19,7 @@ const placeholder = "m"
 // costHead is the memory of a head and of its lookup.
 const costHead = 64
 
+//nolint:gochecknoglobals // It is a constant.
 var protocolKey = conversioncache.NewKey("influx")
 
 // head locates the head of one line. converter.lookups has its key, and the record of converter.saveHead.

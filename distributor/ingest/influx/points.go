@@ -30,6 +30,7 @@ func (p point) name(buf []byte) []byte { return buf[int(p.labels.To)-p.nameBytes
 // millis converts a timestamp from nanoseconds to milliseconds, and rounds down.
 func millis(nanos int64) int64 { return time.Unix(0, nanos).UnixMilli() }
 
+//nolint:gochecknoglobals // It only recycles memory.
 var spanMaps collision.MapPool[string, remotewrite.Span]
 
 // addPoints adds the points to r, with one entry per series and its samples in time order.

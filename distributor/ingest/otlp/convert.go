@@ -97,6 +97,7 @@ type conversion struct {
 	names   []string
 }
 
+//nolint:gochecknoglobals // It only recycles memory.
 var conversions = sync.Pool{New: func() any {
 	return &conversion{infos: map[infoKey]bool{}, families: map[family]bool{}}
 }}

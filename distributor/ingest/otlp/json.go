@@ -36,6 +36,7 @@ type transcoder struct {
 	unquoted []byte
 }
 
+//nolint:gochecknoglobals // It only recycles memory.
 var transcoders = sync.Pool{New: func() any { return &transcoder{decoder: new(jsontext.Decoder)} }}
 
 // newTranscoder returns a transcoder that charges its memory to r. The caller must call release.

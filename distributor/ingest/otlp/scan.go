@@ -44,6 +44,7 @@ const (
 // errUnscannable ends the scan of a request that is malformed, or has an encoding that no known client uses.
 var errUnscannable = errors.New("the request cannot be scanned")
 
+//nolint:gochecknoglobals // It is a constant.
 var protocolKey = conversioncache.NewKey("otlp")
 
 // scannedResource describes one ResourceMetrics message.
@@ -104,6 +105,7 @@ type scanBuffers struct {
 	pruned       []byte // see scan.uncached
 }
 
+//nolint:gochecknoglobals // It only recycles memory.
 var scans = sync.Pool{New: func() any { return new(scan) }}
 
 // newScan returns an empty scan. The caller must call release.

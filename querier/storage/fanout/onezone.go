@@ -104,7 +104,10 @@ func (s *session) prove(ctx context.Context, hints *storage.SelectHints) (_ []zo
 func (s *session) addRound(ctx context.Context) error {
 	if n := len(s.proof.rounds); n > 0 {
 		stopWaiting := readcost.Of(ctx).Wait(readcost.Ingesters)
-		time.Sleep(time.Duration(n) * proofDelay)
+		select {
+		case <-time.After(time.Duration(n) * proofDelay):
+		case <-ctx.Done(): // The calls report it.
+		}
 		stopWaiting()
 	}
 
